@@ -30,6 +30,6 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture
 async def lab() -> AsyncIterator[Lab]:
-    """A lab of the test's own. A server that can not be had fails the test that asks for it, it never skips."""
+    """A lab of the test's own."""
     async with Lab() as running:
         yield running

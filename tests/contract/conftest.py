@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from functools import partial
@@ -84,10 +85,7 @@ async def _tool(name: str) -> Tool:
         return BufCurl()
     if name == "buf-schema":
         return BufCurl("--schema", "protos")
-    path = await find_grpcurl()
-    if path is None:
-        pytest.skip("neither grpcurl nor a Go toolchain to make it is here")
-    return Grpcurl(path)
+    return Grpcurl(await asyncio.to_thread(find_grpcurl))
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=["buf-reflection", "buf-schema", "grpcurl"])

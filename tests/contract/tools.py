@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-import os
-import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,13 +13,10 @@ from typing import Any, Final, Protocol
 from google.protobuf import json_format, symbol_database
 from google.rpc import error_details_pb2
 
+from tests.support.lab import conda
+from tests.support.lab.cache import cache_directory, made_once
+
 ROOT: Final = Path(__file__).parents[2]
-TOOLS: Final = ROOT / ".cache" / "tools" / "bin"
-_WAYS: Final = (
-    ("micromamba", "create", "--yes", "--prefix", str(TOOLS.parent), "--channel", "conda-forge", "grpcurl"),
-    ("go", "install", "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.4"),
-)
-"""How to get grpcurl: the first takes seconds, the second minutes."""
 _CODES: Final = {3: "invalid_argument", 4: "deadline_exceeded", 5: "not_found", 9: "failed_precondition"}
 
 assert error_details_pb2.DESCRIPTOR.package == "google.rpc"  # Registers the details for `_unpack`.
@@ -184,17 +179,10 @@ def _unpack(details: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
     return unpacked
 
 
-async def find_grpcurl() -> str | None:
-    """Return a grpcurl: from PATH, or got in one of the ways and kept; None where there is none."""
-    found = shutil.which("grpcurl", path=os.pathsep.join((str(TOOLS), os.environ.get("PATH", ""))))
-    if found is not None:
-        return found
-    problems = []
-    for way in _WAYS:
-        if shutil.which(way[0]) is not None:
-            code, _, err = await run("env", f"GOBIN={TOOLS}", *way, deadline_s=500)
-            if code == 0:
-                return str(TOOLS / "grpcurl")
-            problems.append(f"{way[0]}: {err}")
-    assert not problems, f"grpcurl could not be got: {problems}"
-    return None
+def find_grpcurl() -> str:
+    """Return the path of grpcurl, installed into the lab's cache if need be."""
+    root = cache_directory() / "grpcurl"
+    with made_once(root) as scratch:
+        if scratch:
+            conda.install("grpcurl=1.9", scratch / "prefix")
+    return str(root / "prefix/bin/grpcurl")

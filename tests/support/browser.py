@@ -12,8 +12,7 @@ from playwright.async_api import Browser, async_playwright
 from tests.support.lab.packages import PackageSource, Progress
 from tests.support.lab.stores import find_program
 
-_REMEDY: Final = "Run on Debian with apt-get, dpkg and debian-archive-keyring."
-_SOURCE: Final = PackageSource("Chromium", "bookworm", ("chromium", "fonts-inter", "fonts-dejavu-core"), "", _REMEDY)
+_SOURCE: Final = PackageSource("Chromium", "bookworm", ("chromium", "fonts-inter", "fonts-dejavu-core"), "")
 """It runs with the C library of this system, which must be at least as new as that of its own suite."""
 _C_LIBRARY: Final = (
     *("ld-linux*", "libc.so*", "libm.so*", "libmvec*", "libpthread*", "libdl.so*", "librt.so*", "libresolv*"),

@@ -16,7 +16,7 @@ import pytest
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabError, LabInstance, ServerFailed
 from tests.support.lab.directory import sweep
-from tests.support.lab.packet_loss import PacketLoss
+from tests.support.lab.packet_loss import PacketLoss, require_network_admin
 from tests.support.lab.process import ServerProcess
 
 _REPOSITORY = Path(__file__).resolve().parents[3]
@@ -31,7 +31,7 @@ signal.pause()
 
 _DROPS = """
 import signal, sys
-from tests.support.lab.packet_loss import PacketLoss
+from tests.support.lab.packet_loss import PacketLoss, require_network_admin
 loss = PacketLoss([int(sys.argv[1])], group=int(sys.argv[1]), connections=[(1, 2), (3, 4)])
 print("dropping", flush=True)
 signal.pause()
@@ -125,7 +125,7 @@ def test_machine_without_apt_is_told_which_packages_to_install(tmp_path: Path) -
     environment = {**os.environ, "PATH": str(tmp_path), "PRIMACY_LAB_CACHE": str(tmp_path / "cache")}
 
     done = subprocess.run(
-        [sys.executable, "-m", "tests.support.lab", "install"],
+        [sys.executable, "-m", "tests.support.lab", "install-stores"],
         cwd=_REPOSITORY,
         env=environment,
         capture_output=True,
@@ -134,13 +134,14 @@ def test_machine_without_apt_is_told_which_packages_to_install(tmp_path: Path) -
         check=False,
     )
 
-    assert done.returncode == 1
-    assert "MySQL 9.7 can not be had: this machine has no apt-get" in done.stderr
-    assert "mysql-server-core" in done.stderr
+    assert done.returncode == 0
+    assert "installing etcd 3 needs apt-get" in done.stderr
+    assert "(packages apt and dpkg): the tests that use it will be skipped" in done.stderr
     assert "Traceback" not in done.stderr
 
 
 async def test_packets_pass_again_when_the_lab_is_killed() -> None:
+    require_network_admin()
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = server.getsockname()
         parent = await asyncio.create_subprocess_exec(

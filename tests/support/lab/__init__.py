@@ -11,7 +11,7 @@ ahead; without it the first deployment does.
 
 from services.shared.topology.server import Flavor
 from tests.support.lab.accounts import Account, Credentials
-from tests.support.lab.errors import LabError, ServerFailed, ServerUnavailable
+from tests.support.lab.errors import LabError, MissingPrerequisite, ServerFailed, ServerUnavailable
 from tests.support.lab.fleet import Fleet
 from tests.support.lab.instance import LabInstance
 from tests.support.lab.lab import Lab
@@ -29,6 +29,7 @@ __all__ = [
     "Lab",
     "LabError",
     "LabInstance",
+    "MissingPrerequisite",
     "Outage",
     "ServerFailed",
     "ServerUnavailable",

@@ -20,7 +20,7 @@ from functools import partial
 from services.shared.topology.server import Flavor
 from tests.support.browser import find_browser
 from tests.support.lab.distribution import FURTHER_VERSIONS, find_distribution
-from tests.support.lab.errors import LabError, ServerUnavailable
+from tests.support.lab.errors import LabError, MissingPrerequisite
 from tests.support.lab.haproxy import SOURCE as HAPROXY
 from tests.support.lab.lab import Lab
 from tests.support.lab.stores import KINDS, PROMETHEUS, find_program
@@ -62,19 +62,12 @@ def _parser() -> argparse.ArgumentParser:
 
 def _install(further: Iterable[tuple[Flavor, str]]) -> None:
     _side_by_side(*(partial(_install_server, flavor) for flavor in Flavor))
-    _side_by_side(*(partial(_install_further, *each) for each in further))
+    _side_by_side(*(partial(_install_server, flavor, version) for flavor, version in further))
     _say("ready")
 
 
 def _install_server(flavor: Flavor, version: str = "") -> None:
     find_template(find_distribution(flavor, version, _say), _say)
-
-
-def _install_further(flavor: Flavor, version: str) -> None:
-    try:
-        _install_server(flavor, version)
-    except ServerUnavailable as error:
-        _say(f"{error} Tests that need it will fail.")
 
 
 def _install_stores() -> None:
@@ -85,15 +78,18 @@ def _install_stores() -> None:
 def _side_by_side(*installations: Callable[[], object]) -> None:
     """Run installations, two at a time: most of their time goes to unpacking, which uses one core."""
     with ThreadPoolExecutor(2) as pool:
-        for done in [pool.submit(each) for each in installations]:
-            done.result()
+        for done in [pool.submit(installation) for installation in installations]:
+            try:
+                done.result()
+            except MissingPrerequisite as error:
+                _say(f"{error}: the tests that use it will be skipped")
 
 
 async def _up(topology: str, flavor: Flavor, version: str, *, semi_sync: bool) -> None:
     ended = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, ended.set)
-    template = find_template(find_distribution(flavor, version, _say), _say)
+    template = find_template(await asyncio.to_thread(find_distribution, flavor, version, _say), _say)
     async with Lab() as lab:
         fleet = await lab.deploy(topology, flavor=flavor, version=version, semi_sync=semi_sync)
         for instance in fleet:
@@ -104,7 +100,7 @@ async def _up(topology: str, flavor: Flavor, version: str, *, semi_sync: bool) -
 
 def _say(line: str) -> None:
     with contextlib.suppress(BrokenPipeError):
-        print(line, file=sys.stderr, flush=True)
+        sys.stderr.write(f"{line}\n")  # In one piece: installations run in threads.
 
 
 if __name__ == "__main__":

@@ -1,60 +1,41 @@
-"""Servers that Debian does not have, from conda-forge, each in its own folder."""
+"""Installs programs from conda-forge, which keeps old versions. Needs neither privileges nor a conda client."""
 
 from __future__ import annotations
 
-import shutil
-import subprocess
-from dataclasses import dataclass
+import asyncio
+import tempfile
 from pathlib import Path
-from typing import Final
 
+from tests.support.lab.cache import cache_directory
 from tests.support.lab.errors import ServerUnavailable
-from tests.support.lab.packages import Progress
-
-_CLIENT: Final = "micromamba"
-_NO_CLIENT: Final = (
-    "Put micromamba on PATH (https://mamba.readthedocs.io): Debian has one series of MySQL only, the others come from "
-    "conda-forge."
-)
-_NO_VERSION: Final = f"`{_CLIENT} search --channel conda-forge mysql-server` lists the versions."
-_TIMEOUT_S: Final = 900
 
 
-@dataclass(frozen=True, slots=True)
-class CondaSource:
-    """What to install from conda-forge.
+def install(package: str, prefix: Path) -> None:
+    """Install a package, such as `mysql-server=8.4.2`, with its libraries into a new directory.
 
-    Attributes:
-        server: Product and version for people, such as `MySQL 8.0`.
-        package: Such as `mysql-server=8.0`: the newest version that starts with these numbers.
-    """
-
-    server: str
-    package: str
-
-
-def install(source: CondaSource, root: Path, progress: Progress) -> None:
-    """Install `source` with its libraries into `root / "server"`; `root` is an empty directory.
+    Runs an event loop of its own: coroutines call it in a thread.
 
     Raises:
-        ServerUnavailable: This machine has no client for conda-forge, or conda-forge has no such version.
+        ServerUnavailable: conda-forge is unreachable, or has no such package for this machine.
     """
-    client = shutil.which(_CLIENT)
-    if client is None:
-        raise ServerUnavailable(source.server, f"this machine has no {_CLIENT}", _NO_CLIENT)
-    progress(f"{source.server}: installing {source.package} from conda-forge")
-    packages = root / "packages"  # On the same file system: the server's files are hard links to those here.
-    where = ("--root-prefix", packages, "--prefix", root / "server")
-    channel = ("--override-channels", "--channel", "conda-forge")
-    done = subprocess.run(
-        [client, "create", "--yes", "--quiet", *where, *channel, source.package],
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=_TIMEOUT_S,
-        check=False,
-    )
-    if done.returncode != 0:
-        why = f"{_CLIENT} create failed: {' '.join((done.stderr or done.stdout).split())}"
-        raise ServerUnavailable(source.server, why, _NO_VERSION)
-    shutil.rmtree(packages)
+    # On the same file system, the installed files are hard links to the downloaded ones.
+    with tempfile.TemporaryDirectory(dir=prefix.parent) as downloads:
+        asyncio.run(_install(package, prefix, Path(downloads)))
+
+
+async def _install(package: str, prefix: Path, downloads: Path) -> None:
+    # A large native library, which a run with a filled cache does not need.
+    import rattler
+    from rattler.exceptions import GatewayError, InstallerError, SolverError
+
+    try:
+        records = await rattler.solve(
+            ["conda-forge"],
+            [package],
+            gateway=rattler.Gateway(cache_dir=cache_directory() / "conda-index"),
+            virtual_packages=rattler.VirtualPackage.detect(),
+        )
+        await rattler.install(records, prefix, cache_dir=downloads, execute_link_scripts=False, show_progress=False)
+    except (GatewayError, InstallerError, SolverError) as error:
+        remedy = "Check that conda.anaconda.org is reachable and that conda-forge has this version."
+        raise ServerUnavailable(package, " ".join(str(error).split()), remedy) from error

@@ -1,13 +1,13 @@
 """Which server software the lab runs, and how to start a program of it.
 
-MySQL 9.7 and both series of MariaDB come from Debian, all other versions of MySQL from conda-forge.
+MySQL 9.7 and both series of MariaDB come from Debian, all other versions of MySQL from conda-forge. Debian has
+MySQL only in its unstable suite, which drops old versions, so 9.7 cannot be the default.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from services.shared.topology.server import Flavor
 from tests.support.lab.cache import cache_directory, made_once
-from tests.support.lab.conda import CondaSource, install
+from tests.support.lab.conda import install
 from tests.support.lab.errors import LabError, ServerUnavailable
 from tests.support.lab.packages import PackageSource, Progress, loaded, unpack
 from tests.support.lab.wording import row_of_today, worded
@@ -26,32 +26,28 @@ _DEBIAN: Final = {
         suite="sid",
         packages=("mysql-server-core", "mysql-client-core"),
         series="9.7.",
-        remedy="Install a MySQL server 8.4 or later so that `mysqld` is on PATH (Debian: mysql-server-core; "
-        "elsewhere: mysql-community-server of repo.mysql.com), or run on Debian with apt-get, dpkg and "
-        "debian-archive-keyring.",
     ),
     "MariaDB 10.11": PackageSource(
         server="MariaDB 10.11",
         suite="bookworm",
         packages=("mariadb-server-core", "mariadb-client-core"),
         series="10.11.",
-        remedy="Run on Debian with apt-get, dpkg and debian-archive-keyring.",
     ),
     "MariaDB 11.8": PackageSource(
         server="MariaDB 11.8",
         suite="trixie",
         packages=("mariadb-server-core", "mariadb-client-core"),
         series="11.8.",
-        remedy="Run on Debian with apt-get, dpkg and debian-archive-keyring.",
     ),
 }
 _PRODUCT: Final = {Flavor.MYSQL: "MySQL", Flavor.MARIADB: "MariaDB"}
-_DEFAULT: Final = {Flavor.MYSQL: "9.7", Flavor.MARIADB: "10.11"}
+_DEFAULT: Final = {Flavor.MYSQL: "8.4", Flavor.MARIADB: "10.11"}
+_PINNED: Final = {"8.4": "8.4.2"}
 _CHOICE: Final = {Flavor.MYSQL: "PRIMACY_LAB_MYSQL", Flavor.MARIADB: "PRIMACY_LAB_MARIADB"}
 """Environment variables that name another default version: `PRIMACY_LAB_MYSQL=8.0 make test`."""
 
 FURTHER_VERSIONS: Final = (
-    (Flavor.MYSQL, "8.4"),
+    (Flavor.MYSQL, "9.7"),
     (Flavor.MYSQL, "8.0"),
     (Flavor.MYSQL, "8.0.21"),
     (Flavor.MYSQL, "5.7"),
@@ -59,7 +55,6 @@ FURTHER_VERSIONS: Final = (
 )
 """What tests run on beside the default versions."""
 
-_OLDEST_ON_PATH: Final = (8, 4, 0)  # The first with the statements of today, such as RESET BINARY LOGS AND GTIDS.
 _VERSION: Final = re.compile(r"Ver (\d+)\.(\d+)\.(\d+)\S*")
 
 
@@ -71,14 +66,14 @@ class Distribution:
         version: As its binary says it, such as `9.7.4-2`.
         program: Start of each command line: the server itself, or the dynamic loader it came with, which loads it.
         directory_options: Options that say where messages, character sets and plugins are.
-        share: Folder with its messages and SQL scripts; None for a server that the system installed.
+        share: Folder with its messages and SQL scripts.
     """
 
     flavor: Flavor
     version: str
     program: tuple[str, ...]
-    directory_options: tuple[str, ...] = ()
-    share: Path | None = None
+    directory_options: tuple[str, ...]
+    share: Path
 
     @property
     def numbers(self) -> tuple[int, int, int]:
@@ -97,28 +92,24 @@ class Distribution:
 def find_distribution(flavor: Flavor, version: str = "", progress: Progress = lambda line: None) -> Distribution:
     """Return a server of `flavor`, installed into the cache if need be.
 
-    Where no version is named, MySQL may come from PATH. MariaDB never does: that would change what a test means.
-
     Args:
-        version: A series (`8.0`: its newest version) or one version (`8.0.21`); empty: the default.
+        version: A series (`8.0`: its pinned version, else the newest) or one version (`8.0.21`); empty: the default.
 
     Raises:
-        ServerUnavailable: It is not there and this machine cannot install it; the text names the packages.
+        MissingPrerequisite: This machine cannot install it.
+        ServerUnavailable: The installation failed.
     """
-    version = version or os.environ.get(_CHOICE[flavor], "")
-    if flavor is Flavor.MYSQL and not version and (installed := _mysql_on_path()):
-        progress(f"MySQL {installed.version}: found on PATH")
-        return installed
-    version = version or _DEFAULT[flavor]
+    version = version or os.environ.get(_CHOICE[flavor]) or _DEFAULT[flavor]
+    version = _PINNED.get(version, version)
     server = f"{_PRODUCT[flavor]} {version}"
     root = cache_directory() / server.lower().replace(" ", "-")
     with made_once(root) as scratch:
         if scratch:
             _install(server, flavor, version, scratch, progress)
             _describe(scratch, flavor)
-    found = _describe(root, flavor)
-    progress(f"{server}: {found.version} in {root}")
-    return found
+    distribution = _describe(root, flavor)
+    progress(f"{server}: {distribution.version} in {root}")
+    return distribution
 
 
 def _install(server: str, flavor: Flavor, version: str, root: Path, progress: Progress) -> None:
@@ -126,7 +117,8 @@ def _install(server: str, flavor: Flavor, version: str, root: Path, progress: Pr
         unpack(_DEBIAN[server], root, progress)
     elif flavor is Flavor.MYSQL:
         package = "mysql" if version.startswith("5.") else "mysql-server"
-        install(CondaSource(server, f"{package}={version}"), root, progress)
+        progress(f"{server}: installing from conda-forge")
+        install(f"{package}={version}", root / "server")
     else:
         known = " and ".join(name for name in _DEBIAN if name.startswith(_PRODUCT[flavor]))
         raise ServerUnavailable(server, "the lab knows no package of it", f"There are {known}.")
@@ -154,17 +146,6 @@ def _describe_conda(root: Path, flavor: Flavor) -> Distribution:
     return Distribution(
         flavor, _run_version(program), program, (*options, f"--character-sets-dir={share}/charsets"), share
     )
-
-
-def _mysql_on_path() -> Distribution | None:
-    path = shutil.which("mysqld")
-    if path is None:
-        return None
-    text = subprocess.run([path, "--no-defaults", "--version"], capture_output=True, text=True, timeout=30, check=False)
-    match = _VERSION.search(text.stdout)
-    if match is None or "MariaDB" in text.stdout or _numbers(match[0]) < _OLDEST_ON_PATH:
-        return None
-    return Distribution(Flavor.MYSQL, match[0].removeprefix("Ver "), (path,))
 
 
 def _run_version(program: tuple[str, ...]) -> str:

@@ -9,11 +9,15 @@ class LabError(Exception):
     """The lab cannot do what it was asked to."""
 
 
+class MissingPrerequisite(LabError):
+    """This machine lacks a privilege or a program. The test is skipped with this text as the reason, except in CI."""
+
+
 class ServerUnavailable(LabError):
-    """No server of this kind is installed and none can be installed here."""
+    """The installation of a server failed. The test fails."""
 
     def __init__(self, server: str, why: str, remedy: str) -> None:
-        super().__init__(f"{server} can not be had: {why}. {remedy}")
+        super().__init__(f"{server} cannot be installed: {why}. {remedy}")
 
 
 class ServerFailed(LabError):

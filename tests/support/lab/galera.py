@@ -24,7 +24,6 @@ _SOURCE: Final = PackageSource(
     suite="bookworm",
     packages=("galera-4",),
     series="26.4.",
-    remedy="Run on Debian with apt-get, dpkg and debian-archive-keyring.",
 )
 _SCRIPTS: Final = Path(__file__).parent / "bin"
 _READY_WITHIN_S: Final = 60.0

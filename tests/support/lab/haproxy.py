@@ -19,9 +19,9 @@ from tests.support.lab.accounts import Account
 from tests.support.lab.directory import RunDirectory
 from tests.support.lab.packages import PackageSource, loaded
 from tests.support.lab.process import ServerProcess
-from tests.support.lab.stores import REMEDY, find_program
+from tests.support.lab.stores import find_program
 
-SOURCE: Final = PackageSource("HAProxy 3", "stable", ("haproxy",), "3.", REMEDY)
+SOURCE: Final = PackageSource("HAProxy 3", "trixie", ("haproxy",), "3.")
 _STOP_S: Final = 10
 _PAUSE_S: Final = 0.002
 

@@ -1,8 +1,10 @@
 """Servers out of Debian packages, unpacked into a folder of their own; the system stays untouched.
 
 apt runs with a configuration, package lists and an empty status file below that folder, so it fetches a server with all
-its libraries, down to the C library and the dynamic loader, for a machine that has nothing. It checks signatures with
-the system's keyring for Debian's archive and needs no privileges.
+its libraries, down to the C library and the dynamic loader, for a machine that has nothing. It needs no privileges.
+
+Signatures are checked with `debian-archive-keys.asc`, because Ubuntu has no keyring for Debian's archive. The file has
+the archive and release keys of Debian 12 and 13; https://ftp-master.debian.org/keys.html lists their fingerprints.
 """
 
 from __future__ import annotations
@@ -16,9 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.support.lab.errors import LabError, ServerUnavailable
+from tests.support.lab.errors import LabError, MissingPrerequisite, ServerUnavailable
 
-KEYRING: Final = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+_KEYS: Final = Path(__file__).with_name("debian-archive-keys.asc")
 _DEFAULT_MIRROR: Final = "http://deb.debian.org/debian"
 _DOWNLOAD_TIMEOUT_S: Final = 900
 
@@ -40,20 +42,20 @@ class PackageSource:
     suite: str
     packages: tuple[str, ...]
     series: str
-    remedy: str
 
 
 def unpack(source: PackageSource, root: Path, progress: Progress) -> None:
     """Download `source` and unpack it below `root`, an empty directory.
 
     Raises:
-        ServerUnavailable: This machine has no apt for Debian, or the archive has no such package.
+        MissingPrerequisite: This machine has no apt, or the suite now has another series.
+        ServerUnavailable: The download failed.
     """
-    _require_debian(source)
+    _require_apt(source)
     work = root / ".apt"
     environment = _apt_environment(source, work)
     progress(f"{source.server}: reading Debian's {source.suite} package list")
-    _apt(source, environment, "update", "--quiet=2")
+    _apt(source, environment, "update", "--quiet=2", "--error-on=any")
     _check_series(source, environment)
     progress(f"{source.server}: downloading {' '.join(source.packages)} and their libraries")
     _apt(source, environment, "install", "--quiet=2", "--yes", "--download-only", *source.packages)
@@ -73,13 +75,10 @@ def loaded(root: Path, program: Path) -> tuple[str, ...]:
     return (str(loaders[0]), "--library-path", ":".join(libraries), str(root / program))
 
 
-def _require_debian(source: PackageSource) -> None:
+def _require_apt(source: PackageSource) -> None:
     missing = [tool for tool in ("apt-get", "apt-cache", "apt-config", "dpkg-deb") if shutil.which(tool) is None]
     if missing:
-        raise ServerUnavailable(source.server, f"this machine has no {', '.join(missing)}", source.remedy)
-    if not KEYRING.exists():
-        why = f"{KEYRING} is missing (package debian-archive-keyring), so Debian's signature can not be checked"
-        raise ServerUnavailable(source.server, why, source.remedy)
+        raise MissingPrerequisite(f"installing {source.server} needs {', '.join(missing)} (packages apt and dpkg)")
 
 
 def _apt_environment(source: PackageSource, work: Path) -> dict[str, str]:
@@ -87,7 +86,7 @@ def _apt_environment(source: PackageSource, work: Path) -> dict[str, str]:
     for directory in ("lists/partial", "archives/partial"):
         (work / directory).mkdir(parents=True)
     (work / "status").touch()
-    (work / "sources.list").write_text(f"deb [signed-by={KEYRING}] {_mirror()} {source.suite} main\n")
+    (work / "sources.list").write_text(f"deb [signed-by={_KEYS}] {_mirror()} {source.suite} main\n")
     (work / "apt.conf").write_text(
         # How to reach the network (proxies) is the machine's knowledge; all else of its configuration stays out. A
         # mirror that is weeks behind will do: the signature is checked, its date need not be.
@@ -121,11 +120,11 @@ Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
 
 
 def _mirror() -> str:
-    """Return the Debian mirror this machine is configured with."""
+    """Return the Debian mirror this machine is configured with; the default one on other distributions."""
     targets = _run(["apt-get", "indextargets", "--format", "$(REPO_URI) $(LABEL)", "Created-By: Packages"])
     for line in targets.splitlines():
         uri, _, label = line.partition(" ")
-        if label == "Debian" or (not label and "security" not in uri):
+        if label == "Debian":
             return uri
     return _DEFAULT_MIRROR
 
@@ -134,8 +133,9 @@ def _check_series(source: PackageSource, environment: dict[str, str]) -> None:
     policy = _run(["apt-cache", "policy", source.packages[0]], environment)
     candidate = next((line.split()[-1] for line in policy.splitlines() if "Candidate:" in line), "no package")
     if not candidate.rpartition(":")[2].startswith(source.series):
-        why = f"Debian's {source.suite} has {candidate} of {source.packages[0]}, not {source.series}*"
-        raise ServerUnavailable(source.server, why, source.remedy)
+        raise MissingPrerequisite(
+            f"Debian's {source.suite} has {candidate} of {source.packages[0]}, not {source.series}*"
+        )
 
 
 def _apt(source: PackageSource, environment: dict[str, str], *arguments: str) -> None:
@@ -148,10 +148,9 @@ def _apt(source: PackageSource, environment: dict[str, str], *arguments: str) ->
         timeout=_DOWNLOAD_TIMEOUT_S,
         check=False,
     )
-    # `apt-get update` succeeds with warnings when a mirror is down; the package is missing afterwards.
     if done.returncode != 0:
         why = f"apt-get {arguments[0]} failed: {' '.join(done.stderr.split())}"
-        raise ServerUnavailable(source.server, why, source.remedy)
+        raise ServerUnavailable(source.server, why, f"Check that {_mirror()} is reachable.")
 
 
 def _run(command: list[str], environment: dict[str, str] | None = None) -> str:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.support.lab.cache import cache_directory, made_once
-from tests.support.lab.errors import LabError
+from tests.support.lab.errors import LabError, MissingPrerequisite
 from tests.support.lab.packages import PackageSource, loaded, unpack
 
 _SOURCE: Final = PackageSource(
@@ -22,9 +22,16 @@ _SOURCE: Final = PackageSource(
     suite="bookworm",
     packages=("nftables",),
     series="1.",
-    remedy="Install nftables (Debian: nftables), or run on Debian with apt-get, dpkg and debian-archive-keyring.",
 )
 _TIMEOUT_S: Final = 10.0
+_CAP_NET_ADMIN: Final = 1 << 12
+
+
+def require_network_admin() -> None:
+    """Raise `MissingPrerequisite` unless this process may filter packets; root in a container usually may not."""
+    capabilities = Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0]
+    if os.geteuid() != 0 or not int(capabilities, 16) & _CAP_NET_ADMIN:
+        raise MissingPrerequisite("dropping packets needs root with CAP_NET_ADMIN")
 
 
 class PacketFilter:
@@ -38,10 +45,10 @@ class PacketFilter:
             rules: Commands of nftables.
 
         Raises:
-            LabError: This user may not filter packets, or the kernel cannot.
+            MissingPrerequisite: This process may not filter packets.
+            LabError: The kernel refuses the rules.
         """
-        if os.geteuid() != 0:
-            raise LabError("only root may drop packets")
+        require_network_admin()
         self._table = table
         self._process = subprocess.Popen(
             [*_program(), "--interactive"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT

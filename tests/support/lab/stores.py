@@ -22,7 +22,6 @@ from tests.support.lab.packages import PackageSource, Progress, loaded, unpack
 from tests.support.lab.ports import PortLease, lease_port
 from tests.support.lab.process import ServerProcess
 
-REMEDY: Final = "Run on Debian with apt-get, dpkg and debian-archive-keyring."
 _START_S: Final = 60
 _STOP_S: Final = 10
 _JAVA: Final = Path("usr/lib/jvm/java-21-openjdk-amd64")
@@ -104,18 +103,18 @@ def _zookeeper(root: Path, data: Path, ports: Sequence[int]) -> tuple[str, ...]:
 
 
 KINDS: Final = (
-    StoreKind("etcd", PackageSource("etcd 3", "stable", ("etcd-server",), "3.", REMEDY), 2, _etcd),
-    StoreKind("consul", PackageSource("Consul 1", "bullseye", ("consul",), "1.", REMEDY), 4, _consul),
+    StoreKind("etcd", PackageSource("etcd 3", "trixie", ("etcd-server",), "3."), 2, _etcd),
+    StoreKind("consul", PackageSource("Consul 1", "bullseye", ("consul",), "1."), 4, _consul),
     StoreKind(
         "zookeeper",
-        PackageSource("ZooKeeper 3", "stable", ("libzookeeper-java", "openjdk-21-jre-headless"), "3.", REMEDY),
+        PackageSource("ZooKeeper 3", "trixie", ("libzookeeper-java", "openjdk-21-jre-headless"), "3."),
         1,
         _zookeeper,
     ),
 )
 
 
-PROMETHEUS: Final = PackageSource("Prometheus 2", "stable", ("prometheus",), "2.", REMEDY)
+PROMETHEUS: Final = PackageSource("Prometheus 2", "trixie", ("prometheus",), "2.")
 """Has `promtool`, which tests alert rules."""
 
 

@@ -102,7 +102,6 @@ def _initialize_mysql(distribution: Distribution, data: Path, statements: tuple[
 
 def _initialize_mariadb(distribution: Distribution, data: Path, statements: tuple[str, ...]) -> None:
     """Do what mariadb-install-db does, without the shell."""
-    assert distribution.share is not None
     (data / "mysql").mkdir(mode=0o750)
     script = "\n".join(
         (

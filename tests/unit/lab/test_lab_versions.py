@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 
 from services.shared.topology.server import Flavor
-from tests.support.lab.conda import CondaSource, install
 from tests.support.lab.distribution import find_distribution
-from tests.support.lab.errors import ServerUnavailable
+from tests.support.lab.errors import MissingPrerequisite, ServerUnavailable
 from tests.support.lab.wording import row_of_today, worded
 
 
@@ -35,8 +34,8 @@ def test_a_version_that_cannot_be_installed_is_named_with_what_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(ServerUnavailable, match=r"MySQL 8\.0 can not be had: this machine has no micromamba"):
-        install(CondaSource("MySQL 8.0", "mysql-server=8.0"), tmp_path, lambda line: None)
     monkeypatch.setenv("PRIMACY_LAB_CACHE", str(tmp_path))
+    with pytest.raises(MissingPrerequisite, match=r"installing MariaDB 10\.11 needs apt-get"):
+        find_distribution(Flavor.MARIADB, "10.11")
     with pytest.raises(ServerUnavailable, match=r"There are MariaDB 10\.11 and MariaDB 11\.8"):
         find_distribution(Flavor.MARIADB, "10.4")
