@@ -75,7 +75,7 @@ class Watching:
 @asynccontextmanager
 async def watching(fleet: Fleet, settings: DiscoverySettings, clock: SteadyClock) -> AsyncIterator[Watching]:
     """Watch endpoints until the block ends; begins when all have been read once."""
-    account = fleet.credentials.management
+    account = fleet.credentials.reader
     connection = ConnectionSettings(
         account.user, account.password, read_timeout=settings.probe_timeout, write_timeout=settings.probe_timeout
     )

@@ -22,7 +22,6 @@ NODE_COUNT: Final = 3
 _CRASHES_AT_MOST: Final = 3
 _START_TIMEOUT_S: Final = 120.0
 _STOP_TIMEOUT_S: Final = 20.0
-_ACCOUNT_FILE: Final = "mysql-account"
 _SETTINGS_PREFIX: Final = "PRIMACY_"
 
 Report = Callable[[dict[str, Any]], None]
@@ -50,20 +49,20 @@ async def running_suite(fleet: Fleet, directory: Path, report: Report) -> AsyncI
     finally:
         await _stop(process)
         await following
-        (directory / _ACCOUNT_FILE).unlink()
+        for account in (fleet.credentials.management, fleet.credentials.reader):
+            account.password_file(directory).unlink()
 
 
 async def _start(fleet: Fleet, directory: Path) -> asyncio.subprocess.Process:
-    account = fleet.credentials.management
-    password_file = directory / _ACCOUNT_FILE
-    password_file.touch(mode=0o600)
-    password_file.write_text(account.password, encoding="utf-8")
+    account, reader = fleet.credentials.management, fleet.credentials.reader
     options = {
         "--nodes": str(NODE_COUNT),
         "--data": str(directory / "data"),
         "--base-port": str(free_base_port(NODE_COUNT)),
         "--mysql-user": account.user,
-        "--mysql-password-file": str(password_file),
+        "--mysql-password-file": str(account.password_file(directory)),
+        "--reader-user": reader.user,
+        "--reader-password-file": str(reader.password_file(directory)),
         "--seed": fleet.primary.endpoint,
         "--policy": "act",
         "--output": "json",

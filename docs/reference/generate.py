@@ -7,7 +7,7 @@ import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import timedelta
 from enum import Enum
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Any, Final
 import typer
 from pydantic.fields import FieldInfo
 
+from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_grants
 from services.analysis.settings import AnalysisSettings
 from services.consensus.settings import ConsensusSettings
 from services.ctl.app import app
@@ -209,14 +210,17 @@ def _events(file: Path) -> Iterator[tuple[str, str, tuple[str, ...]]]:
             yield str(event.value), level, tuple(str(key.value) for key in keys if isinstance(key, ast.Constant))
 
 
-PAGES: Final = {
+PAGES: Final[dict[str, Callable[[], str]]] = {
     "settings.md": settings_page,
     "commands.md": commands_page,
+    "accounts.md": lambda: _HEADER + accounts_page(),
     "api.md": api_page,
     "events.md": events_page,
 }
 
 if __name__ == "__main__":
+    for path in GRANTING_FILES:
+        path.write_text(with_current_grants(path.read_text(encoding="utf-8")), encoding="utf-8")
     for name, page in PAGES.items():
         (HERE / name).write_text(page(), encoding="utf-8")
         sys.stdout.write(f"docs/reference/{name}\n")

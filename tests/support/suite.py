@@ -227,15 +227,14 @@ class Suite:
         self._linked = linked
         self._settings = dict(settings or {})
         directory.mkdir(parents=True, exist_ok=True)
-        password_file = directory / "password"
-        password_file.touch(mode=0o600)
-        password_file.write_text(fleet.credentials.management.password, encoding="utf-8")
         self._options = SuiteOptions(
             data=directory / "nodes",
             node_count=nodes,
             base_port=free_base_port(nodes),
             mysql_user=fleet.credentials.management.user,
-            mysql_password_file=password_file,
+            mysql_password_file=fleet.credentials.management.password_file(directory),
+            reader_user=fleet.credentials.reader.user,
+            reader_password_file=fleet.credentials.reader.password_file(directory),
             seeds=tuple(seeds if seeds is not None else (fleet.primary.endpoint,)),
             policy=policy,
         )

@@ -65,7 +65,7 @@ from services.recovery.execute.steps import (
 from services.recovery.execute.waiting import looks
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.mysql.privileges import missing_privileges
+from services.shared.mysql.privileges import Task, missing_privileges
 from services.shared.mysql.read_only import ADMIT, LOCK_ALL, UNLOCK_ALL, lock_out
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -275,7 +275,7 @@ def preflight(work: AnyWork) -> StepResult:
         return work.done("read", reading=read_semi_sync(work.session, work.read()))
     state = read_settings(work.session, work.read())
     grants = tuple(str(next(iter(row.values()))) for row in work.session.query("SHOW GRANTS")[0])
-    lacking = missing_privileges(grants, work.session.dialect)
+    lacking = missing_privileges(grants, [Task.RECOVER], work.session.dialect)
     if lacking:
         return work.failed(f"primacy's account lacks {', '.join(lacking)} there: grant it", reading=state)
     if state.key == work.command.recovery.failed:

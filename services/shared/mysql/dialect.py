@@ -162,6 +162,11 @@ class Dialect:
         """Whether GTIDs may have tags; writing them needs the privilege `TRANSACTION_GTID_TAG`."""
         return self._since(8, 3)
 
+    @property
+    def definer_privilege(self) -> str:
+        """The privilege to name another account as the definer of an event."""
+        return "SET USER" if self.mariadb else "SET_ANY_DEFINER" if self._since(8, 2) else "SET_USER_ID"
+
     def has_channel_option(self, name: str, value: str = "") -> bool:
         """Return whether MySQL supports a channel option, given without `SOURCE_`, and its value."""
         return self._since(*_CHANNEL_OPTIONS.get(name, ())) and (value != "GENERATE" or self._since(*_GENERATES_KEYS))

@@ -1,73 +1,96 @@
-"""The privileges of an account according to `SHOW GRANTS`, and those that it lacks for its tasks. Pure."""
+"""The privileges that primacy's two accounts need, and those that an account lacks according to `SHOW GRANTS`. Pure.
+
+This is the one source for `primacy preflight`, the documentation, the Compose files and the test servers.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from enum import Enum
 from typing import Final
 
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.dialect import account as quoted_account
 
-_GLOBAL: Final = re.compile(r"^GRANT (?P<rights>.+?) ON \*\.\* TO ", re.IGNORECASE)
-_ALL: Final = "ALL PRIVILEGES"
 
-_MYSQL: Final = ("REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN")
-_MARIADB: Final = ("REPLICATION SLAVE ADMIN", "CONNECTION ADMIN")
-_SUPER: Final = "SUPER"
-_MYSQL_PROBES: Final = ("SELECT", "PROCESS", "REPLICATION CLIENT", "REPLICATION SLAVE")
-_MARIADB_PROBES: Final = ("SELECT", "PROCESS", "BINLOG MONITOR", "SLAVE MONITOR", "REPLICATION MASTER ADMIN")
-_MARIADB_MONITORS: Final = ("BINLOG MONITOR", "SLAVE MONITOR")
-_OTHER_NAMES: Final = {"REPLICA MONITOR": "SLAVE MONITOR", "REPLICATION REPLICA ADMIN": "REPLICATION SLAVE ADMIN"}
+class Task(Enum):
+    """What privileges are needed for; the value completes "needed to ..."."""
+
+    PROBE = "read the state of a server"
+    LIST_EVENTS = "see which scheduled events run on a primary"
+    RECOVER = "change replication and `read_only`"
+    FENCE = "stop the writes of administrators, and end an applier that waits for the rest of a transaction"
+    MOVE_EVENTS = "run the old primary's scheduled events on the new one"
+    INJECT_TAGGED = "inject empty transactions whose GTIDs have a tag"
+    PURGE = "purge binary logs"
+    CLONE = "copy a server in a rejoin"
 
 
-def held_privileges(grants: Sequence[str]) -> frozenset[str]:
-    """Return the global privileges (`*.*`) that `SHOW GRANTS` lists for the account itself."""
-    found = (_GLOBAL.match(grant) for grant in grants)
-    rights = (right.strip().upper() for match in found if match for right in match["rights"].split(","))
-    return frozenset(_OTHER_NAMES.get(right, right) for right in rights)
+READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
+"""The tasks of discovery's account."""
+RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE)
+"""The tasks of recovery's account. The remaining tasks are optional."""
+
+_GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
+_SYNONYMS: Final = {"REPLICA MONITOR": "SLAVE MONITOR", "REPLICATION REPLICA ADMIN": "REPLICATION SLAVE ADMIN"}
+_PARTS_OF_SUPER: Final = frozenset({
+    "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN", "BINLOG_ADMIN",
+    "REPLICATION SLAVE ADMIN", "CONNECTION ADMIN", "BINLOG ADMIN", "BINLOG MONITOR", "SLAVE MONITOR",
+})  # fmt: skip
+
+
+def required_privileges(tasks: Iterable[Task], dialect: Dialect) -> tuple[str, ...]:
+    """Return the global privileges for some tasks, each once; none for a task that the server does not support."""
+    table = _mariadb_privileges(dialect) if dialect.mariadb else _mysql_privileges(dialect)
+    return tuple(dict.fromkeys(privilege for task in tasks for privilege in table.get(task, ())))
+
+
+def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
+    reading = {
+        Task.PROBE: ("SELECT", "PROCESS", "REPLICATION CLIENT", "REPLICATION SLAVE"),
+        Task.LIST_EVENTS: ("EVENT",),
+    }
+    if not dialect.divides_super:
+        return {**reading, Task.RECOVER: ("RELOAD", "SUPER")}
+    return {
+        **reading,
+        Task.RECOVER: ("RELOAD", "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN"),
+        Task.FENCE: ("SYSTEM_USER",),
+        Task.MOVE_EVENTS: (dialect.definer_privilege,),
+        Task.INJECT_TAGGED: ("TRANSACTION_GTID_TAG",) if dialect.tags_gtids else (),
+        Task.PURGE: ("BINLOG_ADMIN",),
+        Task.CLONE: ("CLONE_ADMIN", "BACKUP_ADMIN"),
+    }
+
+
+def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
+    read_only = ("READ_ONLY ADMIN",) if dialect.guards_read_only else ()
+    return {
+        Task.PROBE: ("SELECT", "PROCESS", "BINLOG MONITOR", "SLAVE MONITOR", "REPLICATION MASTER ADMIN"),
+        Task.LIST_EVENTS: ("EVENT",),
+        Task.RECOVER: ("RELOAD", "REPLICATION SLAVE ADMIN", "CONNECTION ADMIN", *read_only),
+        Task.FENCE: ("SUPER",),  # The only privilege that permits `SET GLOBAL tx_read_only`.
+        Task.MOVE_EVENTS: (dialect.definer_privilege,),
+        Task.PURGE: ("BINLOG ADMIN",),
+    }
+
+
+def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Dialect) -> tuple[str, ...]:
+    """Return the privileges for some tasks that the rows of `SHOW GRANTS` lack; none if the account `has_role`."""
+    matches = filter(None, map(_GLOBAL.match, grants))
+    names = (name.strip().upper() for match in matches for name in match["privileges"].split(","))
+    held = {_SYNONYMS.get(name, name) for name in names}
+    if has_role(grants) or "ALL PRIVILEGES" in held:
+        return ()
+    if "SUPER" in held and dialect.super_covers_parts:
+        held |= _PARTS_OF_SUPER
+    return tuple(privilege for privilege in required_privileges(tasks, dialect) if privilege not in held)
 
 
 def has_role(grants: Sequence[str]) -> bool:
     """Return whether `SHOW GRANTS` includes a role: then the missing privileges cannot be determined."""
     return any(" ON " not in grant.upper() for grant in grants)
-
-
-def missing_privileges(grants: Sequence[str], dialect: Dialect) -> tuple[str, ...]:
-    """Return the missing privileges for a switchover, given `SHOW GRANTS`; with a role, unknown and so none."""
-    if has_role(grants):
-        return ()
-    held = held_privileges(grants)
-    if not dialect.divides_super:
-        return _lacking(held, ("RELOAD", _SUPER))
-    covered = _SUPER in held and dialect.super_covers_parts
-    wanted = ["RELOAD", *(() if covered else _MARIADB if dialect.mariadb else _MYSQL)]
-    if dialect.guards_read_only:
-        wanted.append("READ_ONLY ADMIN")
-    return _lacking(held, wanted)
-
-
-def missing_for_tags(grants: Sequence[str], dialect: Dialect) -> tuple[str, ...]:
-    """Return the privilege for an empty transaction with a tagged GTID, if it is missing; arguments as above."""
-    if has_role(grants) or not dialect.tags_gtids:
-        return ()
-    return _lacking(held_privileges(grants), ("TRANSACTION_GTID_TAG",))
-
-
-def missing_for_probes(grants: Sequence[str], dialect: Dialect) -> tuple[str, ...]:
-    """Return the missing privileges for probes of a server; arguments as above."""
-    if has_role(grants):
-        return ()
-    held = held_privileges(grants)
-    if not dialect.mariadb:
-        return _lacking(held, _MYSQL_PROBES)
-    covered = _MARIADB_MONITORS if _SUPER in held and dialect.super_covers_parts else ()
-    return _lacking(held, (right for right in _MARIADB_PROBES if right not in covered))
-
-
-def _lacking(held: Iterable[str], wanted: Iterable[str]) -> tuple[str, ...]:
-    known = set(held)
-    return () if _ALL in known else tuple(right for right in wanted if right not in known)
 
 
 def grant_statement(privileges: Sequence[str], account: str) -> str:

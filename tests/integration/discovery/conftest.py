@@ -28,13 +28,14 @@ async def start_discovery(tmp_path: Path) -> AsyncIterator[StartDiscovery]:
             count += 1
             directory = tmp_path / f"discovery{count}"
             directory.mkdir()
-            account = fleet.credentials.management
+            account = fleet.credentials.reader
             password_file = directory / "password"
             password_file.write_text(account.password, encoding="utf-8")
             names = {
                 **FAST,
                 "MYSQL_USER": account.user,
                 "MYSQL_PASSWORD_FILE": str(password_file),
+                "RECOVERY_MYSQL_USER": fleet.credentials.management.user,
                 "SEEDS": json.dumps(list(seeds)),
                 **settings,
             }

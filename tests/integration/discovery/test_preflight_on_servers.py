@@ -31,7 +31,7 @@ BROKEN = {
             "SET @tagged = 1 /*!80300 , gtid_next = 'AUTOMATIC:shop' */",  # Before 8.3 GTIDs have no tags.
             "CREATE TABLE app.tagged (id INT PRIMARY KEY)",
             "SET gtid_next = AUTOMATIC",
-            "REVOKE RELOAD, SUPER, SYSTEM_VARIABLES_ADMIN ON *.* FROM 'primacy'@'127.0.0.1'",
+            "REVOKE RELOAD, SYSTEM_VARIABLES_ADMIN ON *.* FROM 'primacy'@'%'",
             "SET PERSIST sync_binlog = 0",
             "SET PERSIST innodb_flush_log_at_trx_commit = 2",
             "SET PERSIST binlog_format = MIXED",
@@ -68,7 +68,7 @@ BROKEN = {
             "SET GLOBAL rpl_semi_sync_master_wait_point = AFTER_COMMIT",
             "SET GLOBAL rpl_semi_sync_master_timeout = 500",
             "SET GLOBAL gtid_strict_mode = OFF",
-            "REVOKE SUPER, READ_ONLY ADMIN ON *.* FROM 'primacy'@'127.0.0.1'",
+            "REVOKE SUPER, READ_ONLY ADMIN ON *.* FROM 'primacy'@'%'",
         ),
         "r1": (
             "STOP SLAVE",

@@ -35,7 +35,7 @@ from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.small_disk import small_disk
 
-USER: Final = "'primacy'@'127.0.0.1'"
+USER: Final = "'primacy'@'%'"
 
 
 @pytest.mark.mysql
@@ -85,7 +85,7 @@ async def change_account(instance: LabInstance, statement: str) -> None:
 
 async def replica_refuses_to_change_its_source(node_state: LabWorld, fleet: Fleet, token: int) -> None:
     p, r1, r2 = fleet
-    rights = "SUPER, REPLICATION_SLAVE_ADMIN"
+    rights = "REPLICATION_SLAVE_ADMIN"
 
     async def revoke() -> None:
         await change_account(r2, f"REVOKE {rights} ON *.* FROM {USER}")
@@ -107,7 +107,7 @@ async def replica_refuses_to_change_its_source(node_state: LabWorld, fleet: Flee
 
 async def grant_is_missing_half_way(node_state: LabWorld, fleet: Fleet, token: int) -> None:
     p, r1, _ = fleet
-    rights = "SUPER, SYSTEM_VARIABLES_ADMIN"
+    rights = "SYSTEM_VARIABLES_ADMIN"
 
     async def revoke() -> None:
         await change_account(r1, f"REVOKE {rights} ON *.* FROM {USER}")

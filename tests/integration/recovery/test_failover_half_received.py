@@ -15,7 +15,7 @@ from tests.support.lab.replication import switch_gtid_off
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
 
 CHANGES = {
-    "its last rows": "INSERT INTO app.large VALUES " + ", ".join(f"({n}, REPEAT('x', 100000))" for n in range(60)),
+    "its last rows": "INSERT INTO app.large VALUES " + ", ".join(f"({n}, REPEAT('x', 100000))" for n in range(120)),
     "its only statement": f"CREATE PROCEDURE app.large_one() SELECT '{'x' * 4_000_000}'",
 }
 MYSQL, MARIADB = (pytest.mark.mysql, pytest.mark.mariadb)

@@ -12,6 +12,7 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.execute.queries import Credentials, ReplicationAccount
+from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import is_replicating
@@ -31,8 +32,8 @@ async def test_mysql_failover_keeps_replicas_without_stored_account_and_schedule
     fleet = await lab.deploy("p -> r1 r2", options=["--skip-log-replica-updates", "--sql-mode=NO_BACKSLASH_ESCAPES"])
     p, r1, r2 = fleet
     account = fleet.credentials.replication
+    await fleet.permit(Task.MOVE_EVENTS)
     await p.execute(
-        "GRANT EVENT ON *.* TO 'primacy'@'127.0.0.1'",
         "CREATE EVENT app.purge ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.writes WHERE id < 0",
         "CREATE EVENT app.retired ON SCHEDULE EVERY 1 HOUR DISABLE DO DELETE FROM app.writes",
     )
@@ -55,11 +56,11 @@ async def test_mysql_failover_keeps_replicas_without_stored_account_and_schedule
         successor, other = (r1, r2) if failed_over.successor == key_of(r1) else (r2, r1)
         await insert(successor, 2)
         await eventually(lambda: has(other, 1, 2), within=10)
-        assert (await events(successor))["purge"] == ("ENABLED", "root@127.0.0.1")
+        assert (await events(successor))["purge"] == ("ENABLED", "root@%")
         assert (await events(successor))["retired"][0].endswith("SIDE_DISABLED")
 
         # The account of the settings has a password whose backslash must be stored as it is.
-        await successor.execute(f"ALTER USER '{account.user}'@'127.0.0.1' IDENTIFIED BY '{BACKSLASHED}'")
+        await successor.execute(f"ALTER USER '{account.user}'@'%' IDENTIFIED BY '{BACKSLASHED}'")
         await p.start()
         node_state.executor.stop()
         settings = Credentials(account=ReplicationAccount(account.user, BACKSLASHED))
@@ -95,8 +96,8 @@ async def test_former_primary_of_a_pair_rejoins_with_the_account_of_the_promoted
 async def test_mariadb_switchover_moves_scheduled_events(lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
     p, r1 = fleet
+    await fleet.permit(Task.MOVE_EVENTS)
     await p.execute(
-        "GRANT EVENT, SET USER ON *.* TO 'primacy'@'127.0.0.1'",
         "CREATE EVENT app.purge ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.writes WHERE id < 0",
     )
     await fleet.caught_up()
@@ -104,7 +105,7 @@ async def test_mariadb_switchover_moves_scheduled_events(lab: Lab) -> None:
     try:
         switched = await node_state.switch_over(Terms(target=key_of(r1)))
         assert switched.state is RecoveryState.SUCCEEDED, told(switched)
-        assert (await events(r1))["purge"] == ("ENABLED", "root@127.0.0.1")
+        assert (await events(r1))["purge"] == ("ENABLED", "root@%")
 
         async def idle() -> bool:
             return (await events(p))["purge"][0] == "SLAVESIDE_DISABLED"

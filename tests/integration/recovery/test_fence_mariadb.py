@@ -87,11 +87,11 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
 
             # An account without SUPER cannot keep administrators out, and says so.
             await p.execute("SET GLOBAL tx_read_only = 0", "SET GLOBAL rpl_semi_sync_master_enabled = OFF")
-            await p.execute("REVOKE SUPER ON *.* FROM primacy@127.0.0.1")
+            await p.execute("REVOKE SUPER ON *.* FROM primacy@'%'")
             node_state.executor.release([key_of(p)])
             finished = await node_state.carry_out(former(p, r1))
             assert finished.state is RecoveryState.SUCCEEDED, told(finished)
-            assert "'root'@'127.0.0.1' may still write" in fence_of(finished)
+            assert "'root'@'%' may still write" in fence_of(finished)
         finally:
             node_state.executor.stop()
 

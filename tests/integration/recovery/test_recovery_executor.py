@@ -289,7 +289,7 @@ async def test_statement_that_hangs_when_the_lease_is_lost_is_ended_at_the_serve
     machine = RecoveryMachine(new_recovery(node_state.fail(), 7))
     run = node_state.run(machine, lease)
     actions = await run.register(timedelta())
-    await fleet["p"].execute("GRANT LOCK TABLES ON app.* TO 'primacy'@'127.0.0.1'")
+    await fleet["p"].execute("GRANT LOCK TABLES ON app.* TO 'primacy'@'%'")
     blocker = await asyncio.to_thread(fleet["p"].connect, account=fleet.credentials.management)
     with blocker.cursor() as cursor:
         cursor.execute("LOCK TABLES app.writes WRITE")  # The fence waits for it, and ends no session of ours.

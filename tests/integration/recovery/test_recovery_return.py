@@ -21,6 +21,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.plan.returned_server import OWNER, REASON
 from services.recovery.core.policy import PlanningPolicy, RejoinExtra
 from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.privileges import Task
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.eventually import eventually
@@ -112,10 +113,7 @@ async def test_former_primary_rejoins_attached_with_empty_transactions_and_as_a_
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", semi_sync=True, options=COPIES)
         p, r1, r2 = fleet
-        await p.execute(
-            "REVOKE SUPER, PERSIST_RO_VARIABLES_ADMIN ON *.* FROM primacy@127.0.0.1",
-            "GRANT CLONE_ADMIN ON *.* TO primacy@127.0.0.1",
-        )
+        await fleet.permit(Task.CLONE)
         await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         try:
@@ -155,7 +153,7 @@ async def test_former_primary_rejoins_attached_with_empty_transactions_and_as_a_
             assert MysqlGtidSet.parse(apart) <= MysqlGtidSet.parse(common)
 
             await write_apart(p, 60)
-            await p.execute("GRANT CLONE_ADMIN ON *.* TO 'primacy'@'127.0.0.1'")
+            await fleet.permit(Task.CLONE)
             restarting = asyncio.create_task(restart_when_ended(p))
             copied = await rejoin(node_state, p, r1, RejoinExtra.CLONE, await bound(r1))
             assert copied.state is RecoveryState.SUCCEEDED, (copied.error, copied.steps)

@@ -31,7 +31,7 @@ MYSQL_OTHERS = (
     "SOURCE_HEARTBEAT_PERIOD = 3.5, SOURCE_CONNECT_RETRY = 2, SOURCE_RETRY_COUNT = 77, SOURCE_DELAY = 1,"
     " SOURCE_COMPRESSION_ALGORITHMS = 'zstd,uncompressed', SOURCE_ZSTD_COMPRESSION_LEVEL = 9,"
     " SOURCE_BIND = '127.0.0.1', REQUIRE_ROW_FORMAT = 1, REQUIRE_TABLE_PRIMARY_KEY_CHECK = ON, GTID_ONLY = 1,"
-    " PRIVILEGE_CHECKS_USER = 'repl'@'127.0.0.1'"
+    " PRIVILEGE_CHECKS_USER = 'repl'@'%'"
 )
 MARIADB_OTHERS = (
     "MASTER_HEARTBEAT_PERIOD = 3.5, MASTER_CONNECT_RETRY = 2, MASTER_DELAY = 1, MASTER_SSL = 0,"
@@ -57,7 +57,7 @@ async def configure(fleet: Fleet) -> None:
     if fleet["p"].flavor is Flavor.MARIADB:
         await fleet["r2"].execute("STOP SLAVE", f"CHANGE MASTER TO {MARIADB_OTHERS}", "START SLAVE")
         return
-    await fleet["p"].execute("GRANT REPLICATION_APPLIER, CREATE, INSERT ON *.* TO 'repl'@'127.0.0.1'")
+    await fleet["p"].execute("GRANT REPLICATION_APPLIER, CREATE, INSERT ON *.* TO 'repl'@'%'")
     await fleet.caught_up()
     ca = fleet["p"].data / "ca.pem"
     for name, secrecy in (("r2", MYSQL_PLAIN), ("r3", MYSQL_TLS.format(ca=ca))):

@@ -27,9 +27,6 @@ from tests.support.recovery.topologies import RECOVERY
 async def test_primary_hands_over_and_back_and_nothing_is_lost(flavor: Flavor) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=flavor is Flavor.MYSQL)
-        optional = "SUPER, SYSTEM_USER" if flavor is Flavor.MYSQL else "SUPER"
-        await fleet["p"].execute(f"REVOKE {optional} ON *.* FROM primacy@127.0.0.1")
-        await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         administrators = [await asyncio.to_thread(each.connect) for each in fleet]
         try:
@@ -160,19 +157,19 @@ async def target_lacks_something_while_writes_are_blocked(node_state: LabWorld, 
 
 
 async def privilege_is_taken_away_half_way(node_state: LabWorld, fleet: Fleet) -> None:
-    r1, user = fleet["r1"], "'primacy'@'127.0.0.1'"
+    r1, user = fleet["r1"], "'primacy'@'%'"
 
     async def change_account(statement: str) -> None:
         alone = ("SET sql_log_bin = 0", "SET GLOBAL super_read_only = OFF")
         await r1.execute(*alone, statement, "SET GLOBAL super_read_only = ON")
 
     async def revoke() -> None:
-        await change_account(f"REVOKE SUPER, SYSTEM_VARIABLES_ADMIN ON *.* FROM {user}")
+        await change_account(f"REVOKE SYSTEM_VARIABLES_ADMIN ON *.* FROM {user}")
         node_state.executor.release([key_of(r1)])  # Only a new session notices.
 
     node_state.before[StepKind.PROMOTE] = revoke
     finished = await node_state.switch_over(Terms(key_of(r1)))
-    await change_account(f"GRANT SUPER, SYSTEM_VARIABLES_ADMIN ON *.* TO {user}")
+    await change_account(f"GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO {user}")
     assert finished.state is RecoveryState.FAILED
     assert "could not be promoted: SET GLOBAL read_only = OFF: Access denied" in finished.error
     promote = finished.last_step(StepKind.PROMOTE)

@@ -13,6 +13,7 @@ from primacy.recovery.v1.change_pb2 import TopologyChange
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRefused
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.messages.convert import change_to_proto
+from services.shared.mysql.privileges import Task
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
@@ -54,6 +55,8 @@ async def has(instance: LabInstance, count: int) -> bool:
 @pytest.mark.timeout(300)
 async def test_replicas_move_by_gtid_and_only_where_they_may(lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3")
+    await fleet.permit(Task.PURGE)
+    await fleet.caught_up()
     p, r1, r2, r3 = fleet
     async with changing(fleet) as node_state:
         assert done(await node_state.change(ChangeKind.RELOCATE, r2, r1))
@@ -289,9 +292,7 @@ async def test_change_that_fails_half_way_is_undone_and_acknowledgements_are_kep
         await _killed(node_state, p)
         # The account that stops replication must be allowed to.
         await r2.execute("SET SESSION sql_log_bin = 0", "SET GLOBAL super_read_only = OFF")
-        await r2.execute(
-            "SET SESSION sql_log_bin = 0", "REVOKE SUPER, REPLICATION_SLAVE_ADMIN ON *.* FROM primacy@127.0.0.1"
-        )
+        await r2.execute("SET SESSION sql_log_bin = 0", "REVOKE REPLICATION_SLAVE_ADMIN ON *.* FROM primacy@'%'")
         failed = await node_state.change(ChangeKind.STOP_REPLICATION, r2)
         assert change_to_proto(failed).state == TopologyChange.STATE_UNDONE
         assert "1227" in failed.error
@@ -300,7 +301,7 @@ async def test_change_that_fails_half_way_is_undone_and_acknowledgements_are_kep
 
 async def _unreachable_source(node_state: ChangeWorld, replica: LabInstance, target: LabInstance) -> None:
     """A source that lets nobody in is no source: the replica reads on from where it was, and nothing is forgotten."""
-    account = "'repl'@'127.0.0.1'"
+    account = "'repl'@'%'"
     await target.execute(
         "SET GLOBAL super_read_only = OFF", "SET SESSION sql_log_bin = 0", f"ALTER USER {account} ACCOUNT LOCK"
     )

@@ -125,7 +125,7 @@ async def look(node_state: LabWorld) -> None:
 
 
 def discovered(server: LabInstance) -> Instance:
-    account = server.credentials.management
+    account = server.credentials.reader
     settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=5))
     session = Session(key_of(server), settings, SteadyClock(), Columns())
     try:

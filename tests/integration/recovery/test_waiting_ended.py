@@ -16,6 +16,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.policy import PlanningPolicy, RejoinExtra
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.recovery.runner import RecoveryRunner
+from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
 from tests.support.lab.replication import hold_rows, is_replicating
@@ -30,6 +31,8 @@ CLONES = ("--plugin-load-add=mysql_clone.so",)
 async def test_applier_and_copy_that_are_waited_for_are_given_up_at_once() -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1", options=CLONES)
+        await fleet.permit(Task.CLONE)
+        await fleet.caught_up()
         node_state = await LabWorld.of(fleet)
         try:
             await insert(fleet["p"], 1)
@@ -99,7 +102,6 @@ async def cancelled_while_it_copies(node_state: LabWorld, fleet: Fleet) -> None:
     await p.execute(
         "SET GLOBAL read_only = OFF",
         "INSERT INTO app.writes (id) VALUES (50)",
-        "GRANT CLONE_ADMIN ON *.* TO 'primacy'@'127.0.0.1'",
         "SET GLOBAL clone_autotune_concurrency = OFF",
         "SET GLOBAL clone_max_concurrency = 1",
         "SET GLOBAL clone_max_data_bandwidth = 1",

@@ -60,4 +60,4 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
                 assert compared == {each.port for each in fleet.replicas}.union(reading.ports)
             assert hostile.connections == 0, "it does not read the binary log"
             assert invented.statements == [], "nothing was changed there"
-            assert fleet.credentials.management.password.encode() not in hostile.received
+            assert fleet.credentials.reader.password.encode() not in hostile.received

@@ -50,7 +50,7 @@ async def test_store_in_mysql_keeps_what_write_probes_and_the_registry_went_alon
     await fleet["store"].execute("CREATE DATABASE discovery")
     await fleet["p"].execute(
         "CREATE TABLE app.probe (id INT PRIMARY KEY, written TIMESTAMP(6))",
-        "GRANT INSERT, DELETE ON app.probe TO 'primacy'@'127.0.0.1'",
+        "GRANT INSERT, DELETE ON app.probe TO 'primacy_reader'@'%'",
     )
     seeds = [fleet["p"].endpoint]
     async with Suite(fleet, tmp_path, nodes=1, policy="observe", seeds=seeds, settings=settings(fleet)) as suite:

@@ -8,20 +8,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, required_privileges
 from services.shared.topology.server import Flavor
 
-_MANAGEMENT_RIGHTS: Final = {
-    Flavor.MYSQL: (
-        "SELECT, RELOAD, PROCESS, SUPER, REPLICATION CLIENT, REPLICATION SLAVE, BACKUP_ADMIN, BINLOG_ADMIN, "
-        "CONNECTION_ADMIN, PERSIST_RO_VARIABLES_ADMIN, REPLICATION_APPLIER, REPLICATION_SLAVE_ADMIN, "
-        "SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN, SYSTEM_USER, SYSTEM_VARIABLES_ADMIN"
-    ),
-    Flavor.MARIADB: (
-        "SELECT, RELOAD, PROCESS, SUPER, REPLICATION SLAVE, BINLOG ADMIN, BINLOG MONITOR, BINLOG REPLAY, "
-        "CONNECTION ADMIN, READ_ONLY ADMIN, REPLICATION MASTER ADMIN, REPLICATION SLAVE ADMIN, SLAVE MONITOR"
-    ),
-}
-_MYSQL_5_RIGHTS: Final = "SELECT, RELOAD, PROCESS, SUPER, REPLICATION CLIENT, REPLICATION SLAVE"
 _TABLES: Final = (
     "CREATE DATABASE IF NOT EXISTS lab",
     "CREATE TABLE lab.placement (id TINYINT PRIMARY KEY DEFAULT 1, data_center VARCHAR(64) NOT NULL)",
@@ -37,6 +27,13 @@ class Account:
     user: str
     password: str = field(repr=False)
 
+    def password_file(self, directory: Path) -> Path:
+        """Return a new private file in a directory that contains the password."""
+        path = directory / f"{self.user}.password"
+        path.touch(mode=0o600)
+        path.write_text(self.password, encoding="utf-8")
+        return path
+
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
@@ -44,12 +41,14 @@ class Credentials:
 
     Attributes:
         root: May do all.
-        management: `primacy`: what discovery and recovery need.
+        reader: `primacy_reader`: exactly the documented privileges of discovery.
+        management: `primacy`: exactly the documented privileges of recovery, without the optional ones.
         replication: `repl`: what a replica signs in with.
         app: Reads and writes rows of the database `app`, no more; stops at `read_only`.
     """
 
     root: Account
+    reader: Account
     management: Account
     replication: Account
     app: Account
@@ -57,7 +56,9 @@ class Credentials:
     @classmethod
     def generate(cls) -> Self:
         """Return accounts with new random passwords: a lab server is open to every user of the machine."""
-        return cls(*(Account(user, secrets.token_urlsafe(12)) for user in ("root", "primacy", "repl", "app")))
+        return cls(
+            *(Account(user, secrets.token_urlsafe(12)) for user in ("root", "primacy_reader", "primacy", "repl", "app"))
+        )
 
     @classmethod
     def load(cls, path: Path) -> Self:
@@ -73,10 +74,11 @@ class Credentials:
 
 def account_statements(flavor: Flavor, version: tuple[int, int, int], credentials: Credentials) -> tuple[str, ...]:
     """Return the statements that make the accounts and the lab's tables on an empty server."""
-    old = flavor is Flavor.MYSQL and version < (8, 0, 0)
-    management = _MYSQL_5_RIGHTS if old else _MANAGEMENT_RIGHTS[flavor]
+    dialect = Dialect.for_server(flavor, version)
+    reader, management = (", ".join(required_privileges(tasks, dialect)) for tasks in (READER_TASKS, RECOVERY_TASKS))
     grants = (
         (credentials.root, "ALL ON *.*", " WITH GRANT OPTION"),
+        (credentials.reader, f"{reader} ON *.*", ""),
         (credentials.management, f"{management} ON *.*", ""),
         (credentials.replication, "REPLICATION SLAVE ON *.*", ""),
         (credentials.app, "SELECT, INSERT, UPDATE, DELETE ON app.*", ""),
@@ -85,8 +87,8 @@ def account_statements(flavor: Flavor, version: tuple[int, int, int], credential
         statement
         for account, rights, suffix in grants
         for statement in (
-            f"CREATE USER '{account.user}'@'127.0.0.1' IDENTIFIED BY '{account.password}'",
-            f"GRANT {rights} TO '{account.user}'@'127.0.0.1'{suffix}",
+            f"CREATE USER '{account.user}'@'%' IDENTIFIED BY '{account.password}'",
+            f"GRANT {rights} TO '{account.user}'@'%'{suffix}",
         )
     )
     return (*_TABLES, *accounts)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping
 
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.privileges import Task, grant_statement, required_privileges
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab.accounts import Credentials
@@ -59,6 +61,12 @@ class Fleet:
     def replicas_of(self, name: str) -> tuple[LabInstance, ...]:
         """Return the direct replicas of an instance, as deployed."""
         return tuple(instance for instance in self if instance.spec.source == name)
+
+    async def permit(self, task: Task) -> None:
+        """Grant recovery's account the documented privileges for an optional task, on the primary."""
+        dialect = Dialect.of_session(await self.primary.variable("version"))
+        if privileges := required_privileges([task], dialect):
+            await self.primary.execute(grant_statement(privileges, f"{self.credentials.management.user}@%"))
 
     async def caught_up(self, *, within: float = 10.0) -> None:
         """Wait until every replica has applied what its source has applied by now, from the primary downwards.

@@ -60,11 +60,11 @@ HEALTHY: Final = {
 }
 GRANTS: Final = {
     Flavor.MYSQL: (
-        "GRANT SELECT, RELOAD, PROCESS, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO `primacy`@`%`",
+        "GRANT SELECT, RELOAD, PROCESS, EVENT, SYSTEM_USER, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO x",
         "GRANT CONNECTION_ADMIN,REPLICATION_SLAVE_ADMIN,SYSTEM_VARIABLES_ADMIN ON *.* TO `primacy`@`%`",
     ),
     Flavor.MARIADB: (
-        "GRANT SELECT, RELOAD, PROCESS, REPLICATION SLAVE, BINLOG MONITOR, SLAVE MONITOR, REPLICATION MASTER ADMIN,"
+        "GRANT SELECT, RELOAD, PROCESS, EVENT, SUPER, BINLOG MONITOR, SLAVE MONITOR, REPLICATION MASTER ADMIN,"
         " REPLICATION SLAVE ADMIN, CONNECTION ADMIN, READ_ONLY ADMIN ON *.* TO `primacy`@`%` IDENTIFIED BY 'x'",
     ),
 }
@@ -562,9 +562,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         pytest.param(
             MARIA,
             R1,
-            grants(
-                "GRANT SELECT, PROCESS, RELOAD, CONNECTION ADMIN, READ_ONLY ADMIN, REPLICATION SLAVE ADMIN ON *.* TO x"
-            ),
+            grants("GRANT SELECT, PROCESS, EVENT ON *.* TO x"),
             "probe_grants",
             WARNING,
             (

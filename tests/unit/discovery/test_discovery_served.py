@@ -143,7 +143,7 @@ async def test_preflight_of_servers_that_tell_nothing_finds_nothing_fine(served:
     ],
 )
 async def test_preflight_looks_at_the_account_of_recoveries(served: Served, hosts: list[str], said: str) -> None:
-    may = "CONNECTION_ADMIN, REPLICATION_SLAVE_ADMIN, SYSTEM_VARIABLES_ADMIN"
+    may = "SELECT, PROCESS, EVENT, REPLICATION CLIENT, REPLICATION SLAVE, SUPER, SYSTEM_USER"
     rows = {
         "SELECT CURRENT_USER() AS account": [{"account": "primacy@%"}],
         "SHOW GRANTS": [{"g": "GRANT ALL PRIVILEGES ON *.* TO `primacy`@`%`"}],

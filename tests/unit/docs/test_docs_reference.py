@@ -10,6 +10,7 @@ import pytest
 import typer
 
 from docs.reference import wrap
+from docs.reference.accounts import GRANTING_FILES, with_current_grants
 from docs.reference.generate import HERE, PAGES, SETTINGS
 from services.ctl.app import app
 from services.shared.runtime.settings import ServiceSettings
@@ -34,6 +35,13 @@ def test_page_is_what_the_code_says(name: str) -> None:
 def test_prose_is_wrapped(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     assert wrap.wrapped(text) == text, "run `make docs`"
+
+
+def test_every_file_grants_the_privileges_that_preflight_checks() -> None:
+    for path in GRANTING_FILES:
+        text = path.read_text(encoding="utf-8")
+        assert with_current_grants(text) == text, f"{path.name}: run `make docs`"
+    assert "SYSTEM_USER" in with_current_grants("GRANT SELECT ON *.* TO primacy@'%';")
 
 
 def test_wrapping_keeps_lists_code_and_tables() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.privileges import missing_for_probes, missing_privileges
+from services.shared.mysql.privileges import RECOVERY_TASKS, Task, missing_privileges
 from services.shared.topology.server import Flavor
 
 MYSQL = Dialect.for_server(Flavor.MYSQL, "8.4.3")
@@ -53,10 +53,18 @@ TO = "TO `primacy`@`%`"
     ],
 )
 def test_missing_privileges_are_named(dialect: Dialect, grants: list[str], missing: tuple[str, ...]) -> None:
-    assert missing_privileges(grants, dialect) == missing
+    assert missing_privileges(grants, [Task.RECOVER], dialect) == missing
 
 
 def test_super_covers_less_of_what_probes_read_on_newer_servers() -> None:
     grants = [f"GRANT SELECT, PROCESS, SUPER ON *.* {TO}"]
-    assert missing_for_probes(grants, MARIADB) == ("REPLICATION MASTER ADMIN",)
-    assert missing_for_probes(grants, MARIADB_11) == ("BINLOG MONITOR", "SLAVE MONITOR", "REPLICATION MASTER ADMIN")
+    assert missing_privileges(grants, [Task.PROBE], MARIADB) == ("REPLICATION MASTER ADMIN",)
+    assert missing_privileges(grants, [Task.PROBE], MARIADB_11) == (
+        "BINLOG MONITOR",
+        "SLAVE MONITOR",
+        "REPLICATION MASTER ADMIN",
+    )
+
+
+def test_super_does_not_permit_to_end_an_applier() -> None:
+    assert "SYSTEM_USER" in missing_privileges([f"GRANT SUPER ON *.* {TO}"], RECOVERY_TASKS, MYSQL)

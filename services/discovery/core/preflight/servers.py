@@ -29,12 +29,12 @@ from services.discovery.core.preflight.rule import (
     set_variable,
     unlogged,
 )
-from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.privileges import (
+    READER_TASKS,
+    RECOVERY_TASKS,
+    Task,
     grant_statement,
     has_role,
-    missing_for_probes,
-    missing_for_tags,
     missing_privileges,
 )
 from services.shared.mysql.read_only import is_set_by_hand
@@ -231,7 +231,6 @@ IDENTITY_RULES: Final = (
 
 _TAG: Final = re.compile(r":[a-z_]", re.IGNORECASE)
 """Matches the start of a tag in a GTID set: anything else after a colon is a number."""
-Missing = Callable[[Sequence[str], Dialect], tuple[str, ...]]
 
 
 def _of_probes(server: PreflightReading) -> Account:
@@ -242,17 +241,17 @@ def _of_recoveries(server: PreflightReading) -> Account:
     return server.recoveries
 
 
-def _grants(account_of: Callable[[PreflightReading], Account], missing: Missing) -> Callable[[Subject], Verdict]:
+def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[Task]) -> Callable[[Subject], Verdict]:
     def judge(subject: Subject) -> Verdict:
         account = account_of(subject.server)
         if account.grants is None:
             return subject.unread(GRANTS)
-        lacking = missing(account.grants, subject.dialect)
+        lacking = missing_privileges(account.grants, tasks, subject.dialect)
         if not lacking and has_role(account.grants):
             return Undecided(f"{account.name} has a role, whose privileges are not checked")
         if not lacking:
             return None
-        return _ungranted(subject, account, lacking, missing, account_of)
+        return _ungranted(subject, account, lacking, tasks, account_of)
 
     return judge
 
@@ -261,21 +260,25 @@ def _tag_grant(subject: Subject) -> Verdict:
     """Since MySQL 8.3, the injection of transactions with tagged GTIDs requires its own privilege."""
     if not any(_TAG.search(each.instance.executed_gtid_set) for each in subject.cluster.servers):
         return None
-    return _grants(_of_recoveries, missing_for_tags)(subject)
+    return _grants(_of_recoveries, [Task.INJECT_TAGGED])(subject)
 
 
 def _ungranted(
     subject: Subject,
     account: Account,
     lacking: tuple[str, ...],
-    missing: Missing,
+    tasks: Sequence[Task],
     account_of: Callable[[PreflightReading], Account],
 ) -> Fault:
     problem, grant = f"{account.name} lacks {', '.join(lacking)}", grant_statement(lacking, account.name)
     if subject.is_primary or subject.primary is None:
         return Fault(problem, (grant,))
     above = account_of(subject.primary)
-    if above.name == account.name and above.grants is not None and missing(above.grants, subject.dialect):
+    if (
+        above.name == account.name
+        and above.grants is not None
+        and missing_privileges(above.grants, tasks, subject.dialect)
+    ):
         return Fault(problem, (), "the statement for the primary is replicated and solves it here, too")
     return Fault(problem, unlogged(subject, grant))
 
@@ -321,13 +324,13 @@ ACCOUNT_RULES: Final = (
         "recovery_grants",
         PreflightSeverity.CRITICAL,
         "a recovery stops at the first statement that it is not permitted to run",
-        _grants(_of_recoveries, missing_privileges),
+        _grants(_of_recoveries, RECOVERY_TASKS),
     ),
     PreflightRule(
         "probe_grants",
         PreflightSeverity.WARNING,
         "data that probes cannot read is missing when a failure is analysed, or the server cannot be read at all",
-        _grants(_of_probes, missing_for_probes),
+        _grants(_of_probes, READER_TASKS),
     ),
     PreflightRule(
         "gtid_tag_grant",

@@ -1,0 +1,49 @@
+"""Writes the privileges of primacy's accounts into the reference page and into every file that grants them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, Task, grant_statement, required_privileges
+
+_ROOT: Final = Path(__file__).parents[2]
+GRANTING_FILES: Final = (*sorted(_ROOT.glob("docs/*.md")), *sorted(_ROOT.glob("compose/mysql/*.sql")))
+
+_TASKS: Final = {"primacy_reader": READER_TASKS, "primacy": RECOVERY_TASKS}
+_MYSQL: Final = Dialect.of_session("8.4.0")
+_SERVERS: Final = {
+    "MySQL 8.4 and later": _MYSQL,
+    "MySQL 8.0": Dialect.of_session("8.0.33"),
+    "MySQL 5.7": Dialect.of_session("5.7.44"),
+    "MariaDB 10.11 and later": Dialect.of_session("10.11.0-MariaDB"),
+}
+_GRANT: Final = re.compile(r"^GRANT .+ ON \*\.\* TO '?(primacy(?:_reader)?)'?@'(.+)';$", re.MULTILINE)
+
+
+def _grant(user: str, host: str, dialect: Dialect) -> str:
+    return grant_statement(required_privileges(_TASKS[user], dialect), f"{user}@{host}") + ";"
+
+
+def with_current_grants(text: str) -> str:
+    """Return a text in which each global `GRANT` to one of the two accounts has the privileges for MySQL."""
+    return _GRANT.sub(lambda match: _grant(match[1], match[2], _MYSQL), text)
+
+
+def accounts_page() -> str:
+    """Return the page of the two accounts."""
+    lines = [
+        "# Accounts\n",
+        "Discovery uses `primacy_reader`, recovery uses `primacy`. Replace `10.%` with the network of the nodes.",
+        "`primacy preflight CLUSTER` lists missing privileges, with the statements that grant them.",
+    ]
+    for title, dialect in _SERVERS.items():
+        lines += [f"\n## {title}\n", "```", *(_grant(user, "10.%", dialect) for user in _TASKS), "```\n"]
+        lines.append("| privileges | account | needed to |\n|---|---|---|")
+        for task in Task:
+            users = ", ".join(f"`{user}`" for user, tasks in _TASKS.items() if task in tasks)
+            if privileges := required_privileges([task], dialect):
+                lines.append(f"| `{', '.join(privileges)}` | {users or '`primacy`, optional'} | {task.value} |")
+    return "\n".join(lines) + "\n"
