@@ -18,7 +18,7 @@ from services.analysis.metrics import make_gauges
 from services.analysis.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, AnalysisServicer
 from services.analysis.settings import AnalysisSettings
 from services.analysis.store import ChangelogStore
-from services.shared.agreements.client import AgreementsClient
+from services.shared.registry.client import RegistryClient
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.grpc_client import open_channel, open_wide_channel
@@ -62,7 +62,7 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
         discovery = await channels.enter_async_context(open_wide_channel(settings.discovery_endpoint, settings))
         source = DiscoveryClient(discovery, settings.discovery_endpoint, settings.discovery_silence)
         consensus = await channel_to(settings.consensus_endpoint)
-        agreements = AgreementsClient(consensus, settings.consensus_endpoint, settings.peer_silence)
+        registry = RegistryClient(consensus, settings.consensus_endpoint, settings.peer_silence)
         recoveries = JournalClient(consensus, settings.consensus_endpoint, settings.peer_silence)
         peers = [
             PeerClient(await channel_to(endpoint), endpoint, settings.node, settings.peer_silence)
@@ -79,7 +79,7 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
             utc_now,
             settings.limits,
             settings.watcher_limit,
-            agreements=agreements,
+            registry=registry,
             recoveries=recoveries,
             peers=peers,
             node=settings.node,

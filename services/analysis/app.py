@@ -11,7 +11,6 @@ from datetime import datetime, timedelta
 from typing import Final, NoReturn, TypeVar
 
 from services.analysis.clients import JournalClient, PeerClient
-from services.analysis.core.agreed import EndedRecovery
 from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
 from services.analysis.core.description import Explanation, is_listed, is_pending, place_of, severity_of
@@ -19,9 +18,10 @@ from services.analysis.core.evidence import PeerVerdicts, ProbeRequests
 from services.analysis.core.kinds import Notice, Severity
 from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VerdictChanges
 from services.analysis.core.outages import LostCenter
+from services.analysis.core.registry import EndedRecovery
 from services.analysis.ports import Health, TopologySource
-from services.shared.agreements.agreements import Agreements
-from services.shared.agreements.client import AgreementsClient
+from services.shared.registry.client import RegistryClient
+from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown, InvalidField
 from services.shared.runtime.grpc_client import resubscribe
 from services.shared.runtime.paging import page_of
@@ -62,7 +62,7 @@ class AnalysisApp:
         limits: AnalysisLimits,
         watcher_limit: int,
         *,
-        agreements: AgreementsClient | None = None,
+        registry: RegistryClient | None = None,
         recoveries: JournalClient | None = None,
         peers: Sequence[PeerClient] = (),
         node: str = "",
@@ -74,7 +74,7 @@ class AnalysisApp:
         Args:
             health: Receives a report whenever the stream from discovery starts or breaks.
             watcher_limit: Number of unread changes after which a watcher is disconnected.
-            agreements: Provides the registry of consensus; None = there is no consensus service.
+            registry: Provides the registry of consensus; None = there is no consensus service.
             recoveries: Provides the recoveries that have ended; None = they are not recorded.
             write: Stores changes of findings, or raises `NotWritten`; None = they are not stored.
             past: The changelog that an earlier process stored.
@@ -82,7 +82,7 @@ class AnalysisApp:
         self._source = source
         self._health = health
         self._clock = clock
-        self._agreements = agreements
+        self._registry = registry
         self._recoveries = recoveries
         self._peers = peers
         self._analyst = Analyst(limits, PeerVerdicts(node, [peer.endpoint for peer in peers]))
@@ -102,8 +102,8 @@ class AnalysisApp:
     async def run(self) -> NoReturn:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(resubscribe(self._source.watch, self._take, self._note_lost))
-            if self._agreements is not None:
-                tasks.create_task(resubscribe(self._agreements.watch, self._take_agreements, self._lose_agreements))
+            if self._registry is not None:
+                tasks.create_task(resubscribe(self._registry.watch, self._take_registry, self._lose_registry))
             if self._recoveries is not None:
                 tasks.create_task(resubscribe(self._recoveries.watch, self._take_recoveries, self._lose_recoveries))
             for peer in self._peers:
@@ -118,15 +118,15 @@ class AnalysisApp:
         self._publish(self._analyst.take(event, self._clock()))
         await self._note_alive()
 
-    async def _take_agreements(self, agreements: Agreements, first: bool) -> None:
+    async def _take_registry(self, registry: Registry, first: bool) -> None:
         before = self._analyst.setting_problems
-        self._publish(self._analyst.take_agreements(agreements, self._clock()))
+        self._publish(self._analyst.take_registry(registry, self._clock()))
         self._note_available("consensus")
         for problem in self._analyst.setting_problems:
             if problem not in before:
                 log.warning("analysis.setting_invalid", extra={"problem": problem})
 
-    async def _lose_agreements(self, problem: str) -> None:
+    async def _lose_registry(self, problem: str) -> None:
         """Log the loss of consensus; known entries stay in use, because recovery checks the registry before it acts."""
         self._note_unavailable("consensus", problem)
 

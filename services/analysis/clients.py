@@ -18,9 +18,9 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
 
 from services.analysis.convert import event_from_proto, peer_message_from_proto
-from services.analysis.core.agreed import Consequences, EndedRecovery
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.model import PeerMessage
+from services.analysis.core.registry import Consequences, EndedRecovery
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow

@@ -39,7 +39,7 @@ from services.discovery.ports import Clock, History, Prober, QueryRunner, Resolv
 from services.discovery.publisher import Publisher
 from services.discovery.rounds import Rounds
 from services.discovery.settings import DiscoverySettings
-from services.shared.agreements.agreements import Agreements
+from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
 from services.shared.runtime.watching import Watcher
 from services.shared.topology.instance import Instance, Problem, cluster_of_member
@@ -143,9 +143,9 @@ class DiscoveryApp:
         known = {self.known_under(key) for key in keys}
         self._rounds.probe_soon(known & self._topology.instances.keys())
 
-    def agree(self, agreements: Agreements) -> None:
+    def apply_registry(self, registry: Registry) -> None:
         """Apply the registry entries about instances and clusters."""
-        self._publisher.publish(self._topology.agree(agreements, self._clock.utc_now()), urgent=True)
+        self._publisher.publish(self._topology.apply_registry(registry, self._clock.utc_now()), urgent=True)
 
     def _probe_cluster(self, cluster_id: str) -> None:
         self._rounds.probe_soon(self._topology.members(cluster_id))

@@ -13,7 +13,7 @@ from primacy.consensus.v1 import consensus_pb2_grpc
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
-from services.shared.agreements.client import AgreementsClient
+from services.shared.registry.client import RegistryClient
 from services.shared.runtime.grpc_client import follow, open_channel, resubscribe
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.topology.key import InstanceKey
@@ -45,17 +45,17 @@ async def follow_consensus(
             app.note_changed(changed_in(message.changed))
 
     async with open_channel(endpoint, settings) as channel, asyncio.TaskGroup() as tasks:
-        registry = consensus_pb2_grpc.RegistryServiceStub(channel)
+        directory = consensus_pb2_grpc.RegistryServiceStub(channel)
         journal = consensus_pb2_grpc.JournalServiceStub(channel)
-        agreements = AgreementsClient(channel, endpoint, _SILENCE)
+        registry = RegistryClient(channel, endpoint, _SILENCE)
 
         def primaries() -> AsyncGenerator[Any, None]:
-            return follow(registry.WatchPrimaries(pb.WatchPrimariesRequest()), endpoint, _SILENCE)
+            return follow(directory.WatchPrimaries(pb.WatchPrimariesRequest()), endpoint, _SILENCE)
 
         def records() -> AsyncGenerator[Any, None]:
             return follow(journal.WatchRecords(pb.WatchRecordsRequest(only_closed=True)), endpoint, _SILENCE)
 
-        tasks.create_task(_keep("registry", endpoint, agreements.watch, lambda changed, _: app.agree(changed)))
+        tasks.create_task(_keep("registry", endpoint, registry.watch, lambda changed, _: app.apply_registry(changed)))
         tasks.create_task(_keep("directory", endpoint, primaries, take_primaries))
         tasks.create_task(_keep("journal", endpoint, records, take_records))
 

@@ -16,7 +16,6 @@ from primacy.recovery.v1 import notification_pb2_grpc, recovery_pb2_grpc, topolo
 
 from services.recovery.app import RecoveryApp
 from services.recovery.audit import AuditFile, StopNotes, log_stop
-from services.recovery.authorization import Authorization
 from services.recovery.core.hooks import NO_HOOKS, Hooks
 from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.step import StepKind
@@ -33,6 +32,7 @@ from services.recovery.node import RecoveryNode
 from services.recovery.node_state import NodeState
 from services.recovery.notifier import Notifier
 from services.recovery.offline import read_policy
+from services.recovery.policy import Policies
 from services.recovery.ports import SideEffectHandler, SideEffectHandlers
 from services.recovery.protection import ProtectionWatch
 from services.recovery.publish.etcd import EtcdAccount
@@ -64,7 +64,7 @@ from services.recovery.wire.downtimes import LostDowntimes
 from services.recovery.wire.feeds import Feeds
 from services.recovery.wire.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.wire.people import Alarms, AuditedMessages
-from services.shared.agreements.policy import Defaults, LossRule
+from services.shared.registry.policy import Defaults
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.forwarding import ForwardInterceptor
@@ -170,7 +170,7 @@ def defaults_of(settings: RecoverySettings, planning: PlanningPolicy) -> Default
     return Defaults(
         settings.policy,
         settings.block_period,
-        LossRule(planning.durability.value),
+        planning.loss_rule,
         planning.max_lost_transactions,
         planning.fence_required,
     )
@@ -211,7 +211,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         services,
         interceptors=[*telemetry.interceptors, forwarding],
         audit=to_consensus(settings.consensus_endpoint, settings),
-        replaced=lambda _method, request: replaced_policy(node_state.agreed, request),
+        replaced=lambda _method, request: replaced_policy(node_state.registry, request),
         discovery_endpoint=settings.discovery_endpoint,
     )
     try:
@@ -265,7 +265,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         node = RecoveryNode(
             settings.node,
             node_state,
-            Authorization(node_state, defaults_of(settings, inputs.planning), inputs.planning),
+            Policies(node_state, defaults_of(settings, inputs.planning), inputs.planning),
             holder,
             consensus,
             executor,

@@ -16,7 +16,6 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NoReturn
 
-from services.recovery.authorization import OperatorActions
 from services.recovery.blockers import Blockers
 from services.recovery.core.directory import (
     UnpublishedNotes,
@@ -42,6 +41,7 @@ from services.recovery.former_primaries import FormerPrimaries, FormerPrimaryWat
 from services.recovery.new_recoveries import recovery_of_finding
 from services.recovery.node import RecoveryNode
 from services.recovery.node_state import RecoveryQueries
+from services.recovery.policy import OperatorActions
 from services.recovery.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
 from services.recovery.requests import Requests
 from services.shared.runtime.clock import utc_now
@@ -73,13 +73,13 @@ class RecoveryApp:
     def __init__(self, node: RecoveryNode) -> None:
         self.node = node
         self._state = node.state
-        self._authorization = node.authorization
+        self._policies = node.policies
         self._changed = asyncio.Event()
         self._recoveries = Recoveries(node, self.consider)
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()
         self.start_time = utc_now()
-        self.decisions = OperatorActions(node.state, node.authorization, node.consensus)
+        self.decisions = OperatorActions(node.state, node.policies, node.consensus)
         self.requests = Requests(node, self._recoveries, self._passed_gates)
         self._blockers = Blockers(node.state, self._gate_context, partial(self.requests.situation, automatic=True))
         self._formers = FormerPrimaries(node, self._recoveries)
@@ -222,7 +222,7 @@ class RecoveryApp:
     async def _recover(self, finding: Finding) -> None:
         recovery = recovery_of_finding(self.node, finding, self._passed_gates(finding))
         # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
-        period = self._authorization.policy(finding.cluster_id).block_period.value
+        period = self._policies.policy(finding.cluster_id).block_period.value
         promoting = promotes(finding, self._gate_context(finding))
         await self._recoveries.run(recovery, period if promoting else NO_BLOCK)
 
@@ -267,13 +267,13 @@ class RecoveryApp:
         return GateContext(
             leadership=self._state.leadership,
             lease_live=self.node.lease.live,
-            policy=self._authorization.policy(finding.cluster_id, finding.instance),
+            policy=self._policies.policy(finding.cluster_id, finding.instance),
             records=records,
             now=utc_now(),
             superseded=why_superseded(finding, self._state.snapshot, self._state.primaries),
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
-            agreed=self._state.agreed,
-            brake=self._authorization.brake,
+            registry=self._state.registry,
+            brake=self._policies.brake,
             paused_until=self._paused_until(),
             vetoed=self._detecting.veto(finding),
             keeps_primary=keeps_primary(finding, self._state.snapshot, self._state.primaries),
@@ -288,9 +288,9 @@ class RecoveryApp:
 
     def _paused_until(self) -> datetime | None:
         begun = sum(1 for each in self._recoveries.clusters if self._state.open_record(each) is None)
-        return self._authorization.brake.until(self._state.records.values(), utc_now(), begun)
+        return self._policies.brake.until(self._state.records.values(), utc_now(), begun)
 
     def _have_conditions_changed(self, last: Record) -> bool:
-        replicas = self._authorization.topology().direct_replicas(last.recovery.failed)
-        policy = policy_lines(self._authorization.policy(last.recovery.cluster_id))
+        replicas = self._policies.topology().direct_replicas(last.recovery.failed)
+        policy = policy_lines(self._policies.policy(last.recovery.cluster_id))
         return self._conditions.changed(last, conditions_of(replicas, policy), utc_now())

@@ -16,7 +16,7 @@ from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.situation import Situation
 from services.recovery.node_state import ClusterCache, NodeState
-from services.shared.agreements.policy import Mode
+from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)

@@ -44,7 +44,7 @@ from services.recovery.core.plan.situation import Situation
 from services.recovery.new_recoveries import fence_of_former, rejoin, reopening
 from services.recovery.node import RecoveryNode
 from services.recovery.recoveries import Recoveries
-from services.shared.agreements.policy import Mode
+from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -61,13 +61,13 @@ class FormerPrimaries:
     def __init__(self, node: RecoveryNode, recoveries: Recoveries) -> None:
         self._node = node
         self._state = node.state
-        self._authorization = node.authorization
+        self._policies = node.policies
         self._recoveries = recoveries
         self._looked: dict[str, datetime] = {}
         self._planned: dict[InstanceKey, datetime] = {}
 
     def look(self) -> None:
-        node_state, topology = self._state, self._authorization.topology()
+        node_state, topology = self._state, self._policies.topology()
         records = tuple(node_state.records.values())
         returned = returned_primaries(topology, node_state.primaries, node_state.passed_over, records)
         locked_out = locked_out_primaries(topology, node_state.primaries, records)
@@ -110,9 +110,9 @@ class FormerPrimaries:
 
     def _may_reopen(self, primary: PublishedPrimary) -> bool:
         """Return whether a read-only primary may be made writable, if it started read-only."""
-        topology = self._authorization.topology()
+        topology = self._policies.topology()
         instance = topology.instances[primary.endpoint]
-        if not self._authorization.planning(primary.cluster_id, automatic=True).reopen_restarted_primary:
+        if not self._policies.planning(primary.cluster_id, automatic=True).reopen_restarted_primary:
             return False
         if not instance.reading.last_check_valid or self._is_left_alone(primary, instance):
             return False
@@ -134,7 +134,7 @@ class FormerPrimaries:
         if guard is None or not self._may_fence(primary, instance):
             return None
         step = planned_lock_out(tuple(self._state.records.values()), primary, instance.key, guard.token)
-        if step is None or self._authorization.forbids(step, instance, primary.cluster_id, automatic=True):
+        if step is None or self._policies.forbids(step, instance, primary.cluster_id, automatic=True):
             return None
         return step, guard
 
@@ -160,14 +160,14 @@ class FormerPrimaries:
         return not too_soon and not self._is_left_alone(primary, instance)
 
     def _is_left_alone(self, primary: PublishedPrimary, instance: Instance) -> bool:
-        mode = self._authorization.policy(primary.cluster_id, instance.key).mode.value
-        known = self._authorization.topology().instances.get(instance.key, instance)  # With its registry data.
+        mode = self._policies.policy(primary.cluster_id, instance.key).mode.value
+        known = self._policies.topology().instances.get(instance.key, instance)  # With its registry data.
         downtimed = known.downtime is not None and not in_our_downtime(known)
         forbidden = self._recoveries.forbids(primary.cluster_id, instance.key) is not None
         return downtimed or known.maintenance is not None or mode is not Mode.ACT or forbidden
 
     async def _fence(self, primary: PublishedPrimary, instance: Instance) -> None:
-        known = self._authorization.topology().instances.get(instance.key, instance)
+        known = self._policies.topology().instances.get(instance.key, instance)
         if in_our_downtime(known):  # A lost replica, but now a second writable server.
             await self._node.side_effects.end_downtime(instance.key)
         await self._recoveries.run(fence_of_former(self._node, primary, instance))
@@ -178,8 +178,8 @@ class FormerPrimaries:
         A failed attempt is not repeated soon, nor while the plan would be refused: each attempt fences the server,
         which ends its sessions.
         """
-        policy = self._authorization.policy(primary.cluster_id, instance.key)
-        if not self._authorization.planning(primary.cluster_id, automatic=True).rejoin_automatically:
+        policy = self._policies.policy(primary.cluster_id, instance.key)
+        if not self._policies.planning(primary.cluster_id, automatic=True).rejoin_automatically:
             return False
         tried = (
             each.close_time for each in self._state.records.values()
@@ -198,9 +198,9 @@ class FormerPrimaries:
         if last is not None and now < last + _PLAN_AGAIN:
             return False
         self._planned[instance.key] = now
-        policy = self._authorization.planning(primary.cluster_id, automatic=True)
+        policy = self._policies.planning(primary.cluster_id, automatic=True)
         recovery = rejoin(self._node, primary, instance)
-        topology = self._authorization.topology()
+        topology = self._policies.topology()
         made = plan(
             Situation(topology, instance.key, now, policy, recovery.kind, recovery.successor, extra=recovery.extra)
         )
@@ -228,7 +228,7 @@ class FormerPrimaryWatcher:
     def __init__(self, node: RecoveryNode, formers: FormerPrimaries) -> None:
         self._node = node
         self._state = node.state
-        self._may_change = node.authorization.allows_changes
+        self._may_change = node.policies.allows_changes
         self._formers = formers
         self._tasks = asyncio.TaskGroup()
         self._awake: list[tuple[int, PublishedPrimary, Instance]] = []

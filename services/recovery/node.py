@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from services.recovery.audit import Audit
-from services.recovery.authorization import Authorization
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.node_state import NodeState
+from services.recovery.policy import Policies
 from services.recovery.ports import (
     Consensus,
     Executor,
@@ -54,7 +54,7 @@ class RecoveryNode:
 
     name: str
     state: NodeState
-    authorization: Authorization
+    policies: Policies
     lease: RecoveryLease
     consensus: Consensus
     executor: Executor
@@ -95,4 +95,4 @@ class RecoveryNode:
             if leader.leader and not leader.local:
                 raise NotLeader(leader.leader, leader.recovery_endpoint)
             raise NoLeader()
-        self.authorization.require()
+        self.policies.require()

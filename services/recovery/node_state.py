@@ -17,7 +17,7 @@ from services.recovery.core.gates.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
-from services.shared.agreements.agreements import Agreements
+from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -36,7 +36,7 @@ class NodeState:
     """The newest data of all streams.
 
     Attributes:
-        agreed: The registry: downtimes, maintenance, policies and settings; a new object after every change.
+        registry: The registry: downtimes, maintenance, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
         passed_over: Servers that may be writable although the directory never had them, with the cluster: a recovery
             may have promoted them before it chose another one or failed; or they were replaced without ever being read.
@@ -47,7 +47,7 @@ class NodeState:
     findings: dict[InstanceKey, Finding] = field(default_factory=dict)
     records: dict[str, Record] = field(default_factory=dict)
     primaries: dict[str, PublishedPrimary] = field(default_factory=dict)
-    agreed: Agreements = field(default_factory=Agreements)
+    registry: Registry = field(default_factory=Registry)
     publications: int = 0
     judgements: int = 0
     passed_over: set[tuple[str, InstanceKey]] = field(default_factory=set)
@@ -66,7 +66,7 @@ class NodeState:
     @property
     def ready(self) -> bool:
         """Whether all data that decisions need was received at least once."""
-        return {"topology", "findings", "records", "primaries", "agreements"} <= self.synced
+        return {"topology", "findings", "records", "primaries", "registry"} <= self.synced
 
     def holder_of_our_store(self) -> InstanceKey | None:
         """Return the managed instance that holds the store of the local consensus member; None = none does.
@@ -154,7 +154,7 @@ class NodeState:
     def is_named(self, alias: str, *, other_than: str) -> bool:
         """Return whether another cluster has an alias, by the registry or the directory."""
         names = {key: each.alias for key, each in self.primaries.items()}
-        names |= {key: each.alias for key, each in self.agreed.names.items()}
+        names |= {key: each.alias for key, each in self.registry.names.items()}
         return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
 
     def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
@@ -167,13 +167,13 @@ class NodeState:
                 self.publications += known != primary
                 self.primaries[primary.cluster_id] = primary
 
-    def change_agreements(self, agreed: Agreements, *, complete: bool) -> None:
+    def change_registry(self, registry: Registry, *, complete: bool) -> None:
         """Replace the registry data; it must not be used until it is `complete`."""
-        self.agreed = agreed
+        self.registry = registry
         if complete:
-            self.synced.add("agreements")
+            self.synced.add("registry")
         else:
-            self.synced.discard("agreements")
+            self.synced.discard("registry")
 
     @property
     def open_count(self) -> int:
@@ -222,14 +222,18 @@ class ClusterCache(Generic[T]):
     def __init__(self, node_state: NodeState, longest: timedelta) -> None:
         self._node_state = node_state
         self._longest = longest
-        self._kept: dict[str | InstanceKey, tuple[object, tuple[int, int], Agreements, datetime, T]] = {}
+        self._kept: dict[str | InstanceKey, tuple[object, tuple[int, int], Registry, datetime, T]] = {}
 
     def get(self, key: str | InstanceKey, cluster_id: str, basis: object, now: datetime, compute: Callable[[], T]) -> T:
         """Return the result with this key; `basis` is what it depends on besides the cluster."""
-        agreed, version, kept = self._node_state.agreed, self._node_state.version_of(cluster_id), self._kept.get(key)
+        registry, version, kept = (
+            self._node_state.registry,
+            self._node_state.version_of(cluster_id),
+            self._kept.get(key),
+        )
         is_recent = kept is not None and timedelta() <= now - kept[3] < self._longest
-        if kept is None or not is_recent or kept[:2] != (basis, version) or kept[2] is not agreed:
-            kept = self._kept[key] = basis, version, agreed, now, compute()
+        if kept is None or not is_recent or kept[:2] != (basis, version) or kept[2] is not registry:
+            kept = self._kept[key] = basis, version, registry, now, compute()
         return kept[4]
 
     def keep(self, keys: Collection[str | InstanceKey]) -> None:

@@ -106,7 +106,7 @@ class ProtectionWatch:
         add_gauge(meter, PREFIX + "last_failover_age_seconds", age, self._ages)
         enabled = "Whether the group permits automatic recoveries (1), or they are switched off (0)."
         add_gauge(
-            meter, PREFIX + "enabled", enabled, lambda: [Observation(int(node_state.agreed.recoveries_off is None))]
+            meter, PREFIX + "enabled", enabled, lambda: [Observation(int(node_state.registry.recoveries_off is None))]
         )
 
     def listed(self) -> list[pb.ClusterProtection]:

@@ -29,8 +29,8 @@ from services.recovery.core.workflows.workflow import Actions
 from services.recovery.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.recovery.runner import RecoveryRunner
-from services.shared.agreements.agreements import Agreements
-from services.shared.agreements.policy import Mode
+from services.shared.registry.items import Registry
+from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
 from services.shared.runtime.logs import log_with
@@ -75,7 +75,7 @@ class Recoveries:
         self._resting: set[str] = set()
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
-        self._forbidden: dict[tuple[str, InstanceKey], tuple[Agreements, datetime, RecoveryForbidden]] = {}
+        self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
 
     async def __aenter__(self) -> Self:
         await self._tasks.__aenter__()
@@ -181,14 +181,14 @@ class Recoveries:
         guard = self._node.lease.guard()
         if guard is None:
             raise LeaseLost("the lease expired before the recovery started")
-        policy = policy_lines(self._node.authorization.policy(recovery.cluster_id))
+        policy = policy_lines(self._node.policies.policy(recovery.cluster_id))
         runner = self._runner(replace(recovery, fencing_token=guard.token, policy=policy), guard)
-        agreed = self._node.state.agreed
+        registry = self._node.state.registry
         try:
-            actions = await runner.register(block_period, agreed.policy_revision)
+            actions = await runner.register(block_period, registry.policy_revision)
         except RecoveryForbidden as forbidden:
             if recovery.started_by == AUTOMATIC:  # A repeated request starts it again.
-                self._forbidden[recovery.cluster_id, recovery.failed] = agreed, utc_now(), forbidden
+                self._forbidden[recovery.cluster_id, recovery.failed] = registry, utc_now(), forbidden
             raise
         if registered is not None and not registered.done():
             registered.set_result(runner.recovery)
@@ -285,12 +285,12 @@ class Recoveries:
 
     def forbids(self, cluster_id: str, instance: InstanceKey) -> RecoveryForbidden | None:
         """Return why consensus last refused a recovery, unless the registry has changed or the reason has expired."""
-        agreed, since, forbidden = self._forbidden.get((cluster_id, instance), (None, None, None))
+        registry, since, forbidden = self._forbidden.get((cluster_id, instance), (None, None, None))
         recent = since is not None and utc_now() < since + _FORBIDDEN
-        return forbidden if agreed is self._node.state.agreed and recent else None
+        return forbidden if registry is self._node.state.registry and recent else None
 
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
-        policy = self._node.authorization.planning(recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC)
+        policy = self._node.policies.planning(recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC)
         side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.terms)
         machine = RecoveryMachine(recovery, self._node.drain_timeout, policy, side_effects)
         return RecoveryRunner(self._node, machine, guard)
@@ -298,7 +298,7 @@ class Recoveries:
     def side_effects(self, cluster_id: str, failed: InstanceKey, terms: Terms | None = None) -> SideEffects:
         """Return the side effects of a recovery of an instance, with the options of the request."""
         finding = self._node.state.findings.get(failed)
-        policy = self._node.authorization.policy(cluster_id, failed)
+        policy = self._node.policies.policy(cluster_id, failed)
         hooks = self._node.side_effects.hooks
         return SideEffects(
             hooks.only(HookPoint.FENCE) if terms is not None and terms.skip_hooks else hooks,

@@ -38,7 +38,7 @@ from services.recovery.current_readings import members_around
 from services.recovery.new_recoveries import recovery_of_finding, rejoin, requested_change, requested_recovery
 from services.recovery.node import RecoveryNode
 from services.recovery.recoveries import Recoveries
-from services.shared.agreements.agreements import Scope, author
+from services.shared.registry.items import Scope, author
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown
 from services.shared.topology.instance import Instance
@@ -59,7 +59,7 @@ class Requests:
     ) -> None:
         self._node = node
         self._state = node.state
-        self._authorization = node.authorization
+        self._policies = node.policies
         self._recoveries = recoveries
         self._gates = gates
 
@@ -145,7 +145,7 @@ class Requests:
 
     def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
         """Return the primary of a cluster, given its ID, its alias or a member."""
-        cluster_id, topology = self._state.cluster_of(name), self._authorization.topology()
+        cluster_id, topology = self._state.cluster_of(name), self._policies.topology()
         cluster = topology.clusters.get(cluster_id)
         if cluster is None:
             raise ClusterUnknown(name)
@@ -165,13 +165,13 @@ class Requests:
             raise DependencyUnavailable("recovery", str(error)) from None
 
     async def _start(self, recovery: Recovery) -> Recovery:
-        self._authorization.require(recovery.cluster_id, recovery.failed)
+        self._policies.require(recovery.cluster_id, recovery.failed)
         return await self._recoveries.request(recovery)
 
     def _recoverable(self, failed: InstanceKey) -> Finding:
         finding = self._state.findings.get(failed)
         if finding is not None:
-            self._authorization.require(finding.cluster_id, failed)
+            self._policies.require(finding.cluster_id, failed)
         if finding is None or not finding.actionable or finding.recovery is None:
             raise NoActionableFinding(str(failed), self._why_not(failed, finding))
         superseded = why_superseded(finding, self._state.snapshot, self._state.primaries)
@@ -188,23 +188,23 @@ class Requests:
 
     def _why_not(self, failed: InstanceKey, finding: Finding | None) -> str:
         """Return why an instance has nothing to recover from, and how to solve its problem."""
-        known = self._authorization.topology().instances.get(failed)
+        known = self._policies.topology().instances.get(failed)
         if finding is not None:
             way_out = finding.way_out or "a person"
             if known is not None and known.reading.last_seen_time is None:
                 way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
             return f"no recovery exists for {finding.orchestrator_code}; to resolve it: {way_out}"
         cluster_id = "" if known is None else known.cluster_id
-        held = self._state.agreed.maintenance_of(cluster_id, failed, utc_now())
+        held = self._state.registry.maintenance_of(cluster_id, failed, utc_now())
         if held is None:
             return f"`primacy explain {failed}` shows why"
         held_by = f"{Scope.of(held)} is in maintenance by {author(held.written)}"
         return f"{held_by}, so it is not analysed; {end_of_maintenance(held)}"
 
     def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
-        snapshot = self._authorization.topology()
+        snapshot = self._policies.topology()
         situation = Situation(snapshot, failed, utc_now())
-        return replace(situation, policy=self._authorization.planning(situation.cluster_id, automatic=automatic))
+        return replace(situation, policy=self._policies.planning(situation.cluster_id, automatic=automatic))
 
     async def plan(
         self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None
@@ -221,7 +221,7 @@ class Requests:
         return self._accompanied(plan(replace(situation, kind=kind or kind_if_dead(situation))))
 
     def _instance(self, endpoint: InstanceKey) -> Instance:
-        found = self._authorization.topology().at(endpoint)
+        found = self._policies.topology().at(endpoint)
         if found is None:
             raise InstanceUnknown(str(endpoint))
         return found
@@ -231,11 +231,11 @@ class Requests:
 
     def _accompanied(self, planned: FailoverPlan, terms: Terms | None = None) -> FailoverPlan:
         side_effects = self._recoveries.side_effects(planned.cluster_id, planned.failed, terms)
-        return accompanied(self._authorization.refused_in(planned), side_effects)
+        return accompanied(self._policies.refused_in(planned), side_effects)
 
     async def _refresh(self, known: Instance) -> Situation:
         """Return the input of a plan for an instance, with all relevant servers read again."""
-        snapshot = self._authorization.topology()
+        snapshot = self._policies.topology()
         # The primary is read first: replicas may lack what it executes later, but must not seem to have more.
         primary = await self._node.executor.read(known)
         others = await asyncio.gather(*(self._node.executor.read(each) for each in _affected(snapshot, known)))
@@ -246,9 +246,9 @@ class Requests:
         """Plan a topology change from new readings of the servers, without changing anything."""
         instance = self._instance(request.instance)
         target = None if request.target is None else self._instance(request.target).key
-        request, snapshot = replace(request, instance=instance.key, target=target), self._authorization.topology()
+        request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
         entry = self._state.primaries.get(instance.cluster_id)
-        planning = self._authorization.planning(instance.cluster_id, automatic=False)
+        planning = self._policies.planning(instance.cluster_id, automatic=False)
         context = ChangeContext(snapshot, request, entry.endpoint if entry is not None else None, policy=planning)
         for group in affected(context):
             read = await asyncio.gather(*(self._node.executor.read(each, settings=True) for each in group))
@@ -274,9 +274,9 @@ class Requests:
         record = self._state.open_record(plan.cluster_id)
         if record is not None:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
-        instances = self._authorization.topology().instances
+        instances = self._policies.topology().instances
         for key in sorted({step.instance for step in plan.steps}):
-            self._authorization.require(plan.cluster_id, key)
+            self._policies.require(plan.cluster_id, key)
             taken = instances[key].maintenance if key in instances else None
             if taken is not None and taken.owner != request.requested_by:
                 raise InMaintenance(str(key), taken.owner, taken.reason)

@@ -142,7 +142,7 @@ class RecoveryRunner:
         self._node = node
         self._machine = machine
         self._guard = guard
-        self._newest = CurrentReadings(node.authorization.topology, node.executor)
+        self._newest = CurrentReadings(node.policies.topology, node.executor)
         self._now = SteadyClock().utc_now
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
@@ -360,7 +360,7 @@ class RecoveryRunner:
             awaited = isinstance(command, HookCommand) and not command.background and not self._cancelled
             return await (self._unless_cancelled(step, call) if awaited else call)
         recovery = self._machine.recovery
-        forbidden = self._node.authorization.forbids(  # Policy may have changed since the plan.
+        forbidden = self._node.policies.forbids(  # Policy may have changed since the plan.
             step, command.instance, recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC
         )
         if forbidden:

@@ -11,8 +11,8 @@ from pydantic_settings import SettingsConfigDict
 
 from services.recovery.core.announcements import StoreAddress
 from services.recovery.core.proxysql import WriterHostgroup
-from services.shared.agreements.policy import Mode
 from services.shared.mysql.access import MysqlAccess
+from services.shared.registry.policy import Mode
 from services.shared.runtime.settings import Duration, HostPort
 
 

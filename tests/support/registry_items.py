@@ -9,8 +9,8 @@ from typing import Any
 from google.protobuf.message import Message
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.shared.agreements.agreements import Agreements, Scope
-from services.shared.agreements.policy import (
+from services.shared.registry.items import Registry, Scope
+from services.shared.registry.policy import (
     LOSS_RULE_NUMBERS,
     MODE_NUMBERS,
     WITHOUT_OBSERVERS_NUMBERS,
@@ -27,12 +27,12 @@ _KINDS: dict[Any, str] = {field.message_type: field.name for field in pb.Registr
 _NOBODY = pb.Written()
 
 
-def agreements(*items: Message) -> Agreements:
+def registry_of(*items: Message) -> Registry:
     """Return what a node knows that has received these items."""
-    return agreed_after(Agreements(), *items)
+    return registry_after(Registry(), *items)
 
 
-def agreed_after(before: Agreements, *items: Message, removed: Iterable[Message] = (), revision: int = 0) -> Agreements:
+def registry_after(before: Registry, *items: Message, removed: Iterable[Message] = (), revision: int = 0) -> Registry:
     """Return what a node knows after a message with items that changed or were deleted."""
     changed, gone = map(_item, items), map(_item, removed)
     return before.after(pb.WatchRegistryResponse(changed=changed, removed=gone, policy_revision=revision))

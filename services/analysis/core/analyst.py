@@ -12,7 +12,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from services.analysis.core.agreed import Agreed, Consequences, EndedRecovery, limits_under
 from services.analysis.core.changelog import Changelog
 from services.analysis.core.description import Explanation, describe, place_of
 from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
@@ -33,10 +32,11 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.notices import Reviewer
 from services.analysis.core.outages import LostCenter, lost_among
+from services.analysis.core.registry import Consequences, EndedRecovery, RegistryView, limits_under
 from services.analysis.core.rules import judge, trace, trace_warnings, warn
 from services.analysis.core.view import TopologyView
-from services.shared.agreements.agreements import Agreements, Scope
-from services.shared.agreements.policy import Defaults, Observation, ObserverStanding, effective_policy
+from services.shared.registry.items import Registry, Scope
+from services.shared.registry.policy import Defaults, Observation, ObserverStanding, effective_policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.renewal import renewed
@@ -54,7 +54,7 @@ class Analyst:
     def __init__(self, limits: AnalysisLimits, peers: PeerVerdicts | None = None) -> None:
         self._own_limits = self._limits = limits
         self._peers = peers or PeerVerdicts()
-        self._agreed = Agreed()
+        self._registry_view = RegistryView()
         self.verdicts = Verdicts()
         """The verdict of this node on each instance, for the other nodes."""
         self.setting_problems: tuple[str, ...] = ()
@@ -64,7 +64,7 @@ class Analyst:
         self.changelog = Changelog()
         """History of the findings."""
         self._findings: dict[InstanceKey, Finding] = {}
-        self._reviewer = Reviewer(self._view, self._agreed, self._peers, self.verdicts)
+        self._reviewer = Reviewer(self._view, self._registry_view, self._peers, self.verdicts)
         self._downtime_ends: dict[InstanceKey, datetime] = {}
         self._grace_ends: dict[InstanceKey, datetime] = {}
         self._wait_ends: dict[InstanceKey, datetime] = {}
@@ -106,7 +106,7 @@ class Analyst:
 
     def tick(self, now: datetime) -> FindingChanges | None:
         """Evaluate the instances again whose downtime, grace period or waiting time has ended."""
-        touched = self._within(self._agreed.due(now))
+        touched = self._within(self._registry_view.due(now))
         for ends in (self._downtime_ends, self._grace_ends, self._wait_ends):
             for key in [key for key, end in ends.items() if end <= now]:
                 del ends[key]
@@ -117,14 +117,14 @@ class Analyst:
 
     def next_tick(self) -> datetime | None:
         """Return when `tick` must be called next; None if no finding depends on time."""
-        agreed = self._agreed.next_moment()
+        boundary = self._registry_view.next_moment()
         ends = (self._downtime_ends, self._grace_ends, self._wait_ends)
         moments = (moment for each in ends for moment in each.values())
-        return min((*moments, *(() if agreed is None else (agreed,))), default=None)
+        return min((*moments, *(() if boundary is None else (boundary,))), default=None)
 
-    def take_agreements(self, agreements: Agreements, now: datetime) -> FindingChanges | None:
-        touched = self._within(self._agreed.take(agreements, now))
-        limits, self.setting_problems = limits_under(agreements.settings, self._own_limits)
+    def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
+        touched = self._within(self._registry_view.take(registry, now))
+        limits, self.setting_problems = limits_under(registry.settings, self._own_limits)
         if limits != self._limits:
             self._limits = limits
             touched = set(self._view.instances)
@@ -280,7 +280,7 @@ class Analyst:
         finding = self._findings.get(key) or self._render(instance, verdict, now)
         replicas = self._view.direct_replicas(key)
         witnesses = witnesses_of(instance, replicas, self._memory, self._limits, now)
-        subject = self._agreed.on(instance, now)
+        subject = self._registry_view.on(instance, now)
         notices, domain = self._reviewer.notices.of(key), self._view.domain(instance.cluster_id)
         told = Explanation(finding, subject, witnesses, notices=notices, cluster_domain=domain)
         if not self._is_analysed(instance):
@@ -296,10 +296,10 @@ class Analyst:
         )
 
     def _automation(self, instance: Instance, finding: Finding) -> Automation:
-        agreements = self._agreed.agreements
-        policy = effective_policy(agreements.policies, Defaults(), instance.cluster_id, instance.key)
-        known = self._agreed.known
-        return Automation(known, policy if known else None, agreements.recoveries_off, finding.observation)
+        registry = self._registry_view.registry
+        policy = effective_policy(registry.policies, Defaults(), instance.cluster_id, instance.key)
+        known = self._registry_view.known
+        return Automation(known, policy if known else None, registry.recoveries_off, finding.observation)
 
     def _note(self, instance: Instance) -> None:
         self._memory.note(instance)
@@ -328,8 +328,8 @@ class Analyst:
         return is_analysed(instance, self._view.replica_count(instance.key), self._limits)
 
     def _reach_verdict(self, instance: Instance, now: datetime) -> Verdict:
-        replicas = [self._agreed.on(each, now) for each in self._view.direct_replicas(instance.key)]
-        subject = self._agreed.on(instance, now)
+        replicas = [self._registry_view.on(each, now) for each in self._view.direct_replicas(instance.key)]
+        subject = self._registry_view.on(instance, now)
         replaced = self._view.is_replaced(instance)
         instance_facts = circumstances_of(subject, replicas, self._memory, self._limits, now, replaced=replaced)
         warnings = warn(instance_facts)

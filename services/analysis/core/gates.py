@@ -19,8 +19,8 @@ from services.analysis.core.description import way_out
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, StructureWarning
 from services.analysis.core.model import GateTrace
-from services.shared.agreements.agreements import author
-from services.shared.agreements.policy import EffectivePolicy, Mode, Observation
+from services.shared.registry.items import author
+from services.shared.registry.policy import EffectivePolicy, Mode, Observation
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from services.analysis.core.agreed import Consequences, EndedRecovery
+from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
-from services.shared.agreements.policy import Observation
+from services.shared.registry.policy import Observation
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

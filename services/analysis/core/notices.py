@@ -17,14 +17,14 @@ from datetime import datetime
 from itertools import islice
 from typing import Final
 
-from services.analysis.core.agreed import Agreed, EndedRecovery
 from services.analysis.core.evidence import PeerVerdicts
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
 from services.analysis.core.model import AnalysisLimits, Verdicts
 from services.analysis.core.outages import OUTAGES
+from services.analysis.core.registry import EndedRecovery, RegistryView
 from services.analysis.core.replica import in_downtime, is_primary
 from services.analysis.core.view import Check, ClusterContext, ClusterView, Seen, TopologyView, names_of
-from services.shared.agreements.policy import Observer
+from services.shared.registry.policy import Observer
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
@@ -205,10 +205,10 @@ _MOVED_PERIODS: Final = 5
 class Reviewer:
     """Keeps the notices of one topology up to date."""
 
-    def __init__(self, view: TopologyView, agreed: Agreed, peers: PeerVerdicts, verdicts: Verdicts) -> None:
+    def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVerdicts, verdicts: Verdicts) -> None:
         """Create a reviewer without notices. It reads the parts of the analyst but does not change them."""
         self._view = view
-        self._agreed = agreed
+        self._registry = registry
         self._peers = peers
         self._verdicts = verdicts
         self._recoveries: dict[str, dict[str, EndedRecovery]] = {}
@@ -273,7 +273,7 @@ class Reviewer:
     ) -> tuple[Notice, ...]:
         """Return the current notices of a cluster; arguments as for `review`."""
         members = self._view.members(cluster_id)
-        instances = [self._agreed.on(self._view.instances[key], now) for key in members]
+        instances = [self._registry.on(self._view.instances[key], now) for key in members]
         watched = [each for each in instances if each.maintenance is None and limits.ignoring(each.key.host) is None]
         context = ClusterContext(
             now,

@@ -17,11 +17,11 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
-from services.analysis.core.agreed import EndedRecovery
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import TopologyDelta
+from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
-from services.shared.agreements.policy import Observer
+from services.shared.registry.policy import Observer
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey

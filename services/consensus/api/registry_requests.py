@@ -9,7 +9,7 @@ A new kind of item needs:
 - an entry in `KINDS` below;
 - the roles that may call the methods, in `services/shared/runtime/roles.py`, and if their requests name one server or
   cluster, an entry in `authorization.py` there;
-- a field in `services/shared/agreements/agreements.py`, if the other services use it;
+- a field in `services/shared/registry/items.py`, if the other services use it;
 - its commands in `services/ctl/commands/registry/`, and their output in `services/ctl/views/registry.py`.
 """
 
@@ -29,7 +29,7 @@ from primacy.topology.v1.topology_pb2 import Endpoint
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
 from services.consensus.core.state.commands import Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import FLEET, MAX_DOWNTIME_MS, MESSAGES, Item, cluster_key, instance_key
-from services.shared.agreements.policy import objection_to
+from services.shared.registry.policy import objection_to
 from services.shared.runtime.errors import InvalidField
 from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import is_endpoint

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field, fields, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from services.shared.agreements.agreements import Agreements, as_downtime, as_maintenance
 from services.shared.mysql.replication_status import reported_span
+from services.shared.registry.items import Registry, as_downtime, as_maintenance
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap
@@ -130,7 +130,7 @@ class Annotations:
         self._classifiers = classifiers
         self._classified: dict[InstanceKey, Classification] = {}
         self._gaps: dict[InstanceKey, tuple[ReadingGap, ...]] = {}
-        self.agreements = Agreements()
+        self.registry = Registry()
 
     def remember(self, instance: Instance) -> None:
         """Restore the classification of an instance from the store; it applies until a query succeeds."""
@@ -168,10 +168,10 @@ class Annotations:
 
     def of_instance(self, instance: Instance, cluster_id: str, now: datetime) -> dict[str, Any]:
         """Return the fields of an instance that come from here, by name."""
-        known, agreed = self.classification(instance.key), self.agreements
-        downtime = agreed.downtime_of(cluster_id, instance.key, now)
-        maintenance = agreed.maintenance_of(cluster_id, instance.key, now)
-        rule = agreed.rule_of(instance.key)
+        known, registry = self.classification(instance.key), self.registry
+        downtime = registry.downtime_of(cluster_id, instance.key, now)
+        maintenance = registry.maintenance_of(cluster_id, instance.key, now)
+        rule = registry.rule_of(instance.key)
         facts: dict[str, Any] = {
             "data_center": known.data_center or "",
             "region": known.region or "",
@@ -180,8 +180,8 @@ class Annotations:
             "promotion_rule": rule or known.promotion_rule or PromotionRule.NEUTRAL,
             "downtime": None if downtime is None else as_downtime(downtime),
             "maintenance": None if maintenance is None else as_maintenance(maintenance),
-            "tags": agreed.tags_of.get(instance.key, ()),
-            "pools": agreed.pools_of.get(instance.key, ()),
+            "tags": registry.tags_of.get(instance.key, ()),
+            "pools": registry.pools_of.get(instance.key, ()),
         }
         if known.semi_sync_priority != instance.semi_sync.priority:
             facts["semi_sync"] = altered(instance.semi_sync, priority=known.semi_sync_priority)
@@ -191,7 +191,7 @@ class Annotations:
 
     def cluster_alias(self, cluster_id: str) -> str:
         """Return the alias that an operator gave a cluster; empty = none."""
-        name = self.agreements.names.get(cluster_id)
+        name = self.registry.names.get(cluster_id)
         return name.alias if name is not None else ""
 
     def found_alias(self, primary: InstanceKey | None) -> str:
@@ -200,7 +200,7 @@ class Annotations:
 
     def cluster_domain(self, cluster_id: str, primary: InstanceKey | None) -> str:
         """Return the domain name of a cluster from the registry, or else from a query; empty = none."""
-        name = self.agreements.names.get(cluster_id)
+        name = self.registry.names.get(cluster_id)
         if name is not None and name.domain:
             return name.domain
         return (self.classification(primary).cluster_domain or "") if primary is not None else ""

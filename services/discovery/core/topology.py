@@ -36,7 +36,7 @@ from services.discovery.core.problems import IdentityProblems, problems_of
 from services.discovery.core.reading import outdated_since, unchecked_since
 from services.discovery.core.replication_graph import Graph, Roles, edges
 from services.discovery.core.suspicion import is_over
-from services.shared.agreements.agreements import FLEET, Agreements
+from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
@@ -73,7 +73,7 @@ class Topology:
         self._suspicions: dict[InstanceKey, Suspicion] = {}
         self._trends: dict[InstanceKey, LatencyTrend] = {}
         self._writes: dict[InstanceKey, GreyState] = {}
-        self._agreed_until: datetime | None = None  # When the next downtime or maintenance begins or ends.
+        self._next_registry_change: datetime | None = None  # When the next downtime or maintenance begins or ends.
         self._roles = Roles(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
         self._read: dict[InstanceKey, None] = {}  # The instances that were read, the oldest reading first.
@@ -196,8 +196,8 @@ class Topology:
             del self._suspicions[key]
         changes = Gathered()
         changes.add(self._publish([key for key in over if key in self.instances], now))
-        if self._agreed_until is not None and self._agreed_until <= now:
-            changes.add(self.agree(self._annotations.agreements, now))
+        if self._next_registry_change is not None and self._registry_until <= now:
+            changes.add(self.apply_registry(self._annotations.registry, now))
         unchecked = unchecked_since(self.instances.values(), now - readings.RECENT_POLLS * self._limits.poll)
         changes.add(self._publish(list(unchecked), now))
         return changes.delta()
@@ -265,12 +265,12 @@ class Topology:
         self._annotations.classify(key, found, gaps)
         return self._publish((key,), now)
 
-    def agree(self, agreements: Agreements, now: datetime) -> Delta:
+    def apply_registry(self, registry: Registry, now: datetime) -> Delta:
         """Apply the registry entries; only their instances are derived again, because each failover changes some."""
-        before, self._annotations.agreements = self._annotations.agreements, agreements
-        self._agreed_until = agreements.next_change(now)
-        spans = (*agreements.downtimes, *agreements.maintenances)  # If nothing else has changed, one began or ended.
-        scopes = set(spans) if agreements is before else agreements.scopes_changed_since(before)
+        before, self._annotations.registry = self._annotations.registry, registry
+        self._next_registry_change = registry.next_change(now)
+        spans = (*registry.downtimes, *registry.maintenances)  # If nothing else has changed, one began or ended.
+        scopes = set(spans) if registry is before else registry.scopes_changed_since(before)
         clusters = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
         named = {scope.instance for scope in scopes if scope.instance in self.instances}
         touched = {*clusters, *map(self._membership.cluster_id, named)}

@@ -12,16 +12,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
-
-
-class DurabilityRule(enum.Enum):
-    """How much a failover may lose; see `recovery.proto`."""
-
-    AVAILABILITY_FIRST = "availability_first"
-    BOUNDED = "bounded"
-    LOSSLESS = "lossless"
 
 
 class RejoinExtra(enum.Enum):
@@ -55,8 +48,9 @@ class PlanningPolicy:
     recover_locked_semi_sync: bool = False
     recover_read_only_primary: bool = False
     reasonable_maintenance_lag: timedelta = timedelta(seconds=20)
-    durability: DurabilityRule = DurabilityRule.AVAILABILITY_FIRST
+    loss_rule: LossRule = LossRule.AVAILABILITY_FIRST
     max_lost_transactions: int | None = None
+    replica_wait: timedelta = timedelta(seconds=60)
     fence_required: bool = False
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
     rejoin_automatically: bool = False
@@ -108,7 +102,7 @@ def contradictions(policy: PlanningPolicy) -> Iterator[tuple[str, str]]:
             yield "promotion_ignore_hosts", f"{item!r} is neither an address nor a regular expression: {error}"
         if not item:
             yield "promotion_ignore_hosts", "an empty pattern excludes every host"
-    if policy.max_lost_transactions is not None and policy.durability is not DurabilityRule.BOUNDED:
+    if policy.max_lost_transactions is not None and policy.loss_rule is not LossRule.BOUNDED:
         yield "max_lost_transactions", "is allowed with durability DURABILITY_BOUNDED only"
     if policy.fail_promotion_on_lag is not None and policy.fail_promotion_on_lag <= timedelta():
         yield "fail_promotion_on_lag", "must be longer than 0; omit it for no limit"

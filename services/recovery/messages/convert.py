@@ -18,7 +18,6 @@ from primacy.recovery.v1 import change_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
-from services.recovery.authorization import EffectiveState
 from services.recovery.core.change.outcome import has_no_effect, last_attempt
 from services.recovery.core.gates.attempts import Attempt
 from services.recovery.core.lease import LeaseState
@@ -34,7 +33,9 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
-from services.shared.agreements.policy import (
+from services.recovery.policy import EffectiveState
+from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
+from services.shared.registry.policy import (
     LOSS_RULE_NUMBERS,
     MODE_NUMBERS,
     WITHOUT_OBSERVERS_NUMBERS,
@@ -44,7 +45,6 @@ from services.shared.agreements.policy import (
     ObserverStanding,
     PolicyPart,
 )
-from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
 from services.shared.runtime.mapping import (
     convert_with,
     duration_from_proto,
@@ -125,7 +125,9 @@ _plan_to_proto = mapping(FailoverPlan, pb.FailoverPlan, names={"followers": ""})
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
 _recovery_to_proto, _recovery_from_proto = mapping(Recovery, pb.Recovery)
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
-_policy_from_proto = mapping(PlanningPolicy, pb.PlanningPolicy, names={"hands_off": ""})[1]
+_policy_from_proto = mapping(
+    PlanningPolicy, pb.PlanningPolicy, names={"hands_off": "", "replica_wait": "", "loss_rule": "durability"}
+)[1]
 blocked_to_proto = mapping(BlockedFinding, pb.BlockedFinding)[0]
 attempt_to_proto = mapping(Attempt, pb.Attempt)[0]
 
@@ -201,7 +203,8 @@ def _change_outcome(last: Step) -> change_pb2.ChangeOutcome:
 def policy_from_proto(message: pb.PlanningPolicy) -> PlanningPolicy:
     """Return a policy as value, with defaults for missing fields. Check it with `contradictions`."""
     made = _policy_from_proto(message)
-    given = {field.name: getattr(made, field.name) for field, _ in message.ListFields()}
+    names = ("loss_rule" if field.name == "durability" else field.name for field, _ in message.ListFields())
+    given = {name: getattr(made, name) for name in names}
     if not made.lost_downtime:
         given.pop("lost_downtime", None)
     return replace(PlanningPolicy(), **given)

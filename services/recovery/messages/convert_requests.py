@@ -18,7 +18,7 @@ from services.recovery.core.gates.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import RecoverySelection, Terms
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
-from services.shared.agreements.agreements import Agreements, Scope
+from services.shared.registry.items import Registry, Scope
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import duration_from_proto
 from services.shared.runtime.paging import Place
@@ -146,10 +146,10 @@ def policy_from_request(request: policy_pb2.SetPolicyRequest) -> registry_pb2.Po
     return policy
 
 
-def replaced_policy(agreed: Agreements, request: Message) -> registry_pb2.Policy | None:
+def replaced_policy(registry: Registry, request: Message) -> registry_pb2.Policy | None:
     if not isinstance(request, policy_pb2.SetPolicyRequest) or request.policy.WhichOneof("scope") is None:
         return None
-    return agreed.policies.get(Scope.of(request.policy))
+    return registry.policies.get(Scope.of(request.policy))
 
 
 def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry_pb2.Written, RecoverySelection]:

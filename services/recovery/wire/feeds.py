@@ -74,7 +74,7 @@ class Feeds:
             _LEADER: (group.WatchLeader, consensus_pb2.WatchLeaderRequest, self._take_leader),
             "consensus records": (records.WatchRecords, consensus_pb2.WatchRecordsRequest, self._take_records),
             "consensus primaries": (registry.WatchPrimaries, consensus_pb2.WatchPrimariesRequest, self._take_primaries),
-            "consensus registry": (registry.WatchRegistry, registry_pb2.WatchRegistryRequest, self._take_agreements),
+            "consensus registry": (registry.WatchRegistry, registry_pb2.WatchRegistryRequest, self._take_registry),
         }
         """The method of each stream, its request, and what takes a message, with whether it is the first one."""
 
@@ -173,10 +173,10 @@ class Feeds:
             self._node_state.change_primaries([primary_from_proto(each) for each in message.changed], first=first)
             self._changed()
 
-    def _take_agreements(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
+    def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
         if first or message.changed or message.removed:
-            agreed = self._node_state.agreed.after(message, first=first)
-            self._node_state.change_agreements(agreed, complete=message.complete)
+            registry = self._node_state.registry.after(message, first=first)
+            self._node_state.change_registry(registry, complete=message.complete)
             self._changed()
 
 

@@ -1,4 +1,4 @@
-"""Two analysis processes hear each other, and the group's agreements, over gRPC."""
+"""Two analysis processes hear each other, and the group's registry, over gRPC."""
 
 from __future__ import annotations
 

@@ -16,8 +16,8 @@ from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.server import ERROR_DOMAIN, ERRORS, TOPOLOGY_SERVICE_NAME, topology_servicer
-from services.shared.agreements.agreements import Scope
-from services.shared.agreements.policy import Mode
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
@@ -93,17 +93,17 @@ async def test_what_may_not_be_changed_is_not(served: Served) -> None:
 
     now = utc_now()
     hour = now, now + timedelta(hours=1)
-    node.agree(maintenance_item(Scope(instance=key("a")), *hour, written("bob", "a new disk")))
+    node.apply_registry(maintenance_item(Scope(instance=key("a")), *hour, written("bob", "a new disk")))
     code, reason, facts = await refused(served.stub.Relocate(relocation()))
     assert (code, reason, facts["owner"]) == (PRECONDITION, "IN_MAINTENANCE", "bob")
     # A maintenance does not block its owner.
-    node.agree(maintenance_item(Scope(instance=key("a")), *hour, written("ada")))
+    node.apply_registry(maintenance_item(Scope(instance=key("a")), *hour, written("ada")))
     assert (await served.stub.Relocate(relocation())).change.state == change_pb2.TopologyChange.STATE_SUCCEEDED
 
-    node.agree(policy_item(Scope(instance=key("b")), mode=Mode.ADVISE))
+    node.apply_registry(policy_item(Scope(instance=key("b")), mode=Mode.ADVISE))
     detach = pb.DetachRequest(instance=B)
     assert (await refused(served.stub.Detach(detach)))[:2] == (PRECONDITION, "POLICY")
-    node.agree(policy_item(Scope(CLUSTER), mode=Mode.OBSERVE))
+    node.apply_registry(policy_item(Scope(CLUSTER), mode=Mode.OBSERVE))
     assert (await refused(served.stub.MoveUp(pb.MoveUpRequest(instance=A))))[:2] == (PRECONDITION, "POLICY")
 
     node.node_state.leadership = ConsensusLeader("node2", "n2:14053")

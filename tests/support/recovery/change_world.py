@@ -13,7 +13,7 @@ from services.recovery.core.model.finding import ConsensusLeader, PublishedPrima
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.queries import Credentials
 from services.recovery.node_state import NodeState
-from services.shared.agreements.agreements import Agreements
+from services.shared.registry.items import Registry
 from tests.support.lab import Fleet, LabInstance
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
@@ -35,7 +35,7 @@ class ChangeWorld:
         self.node_state.leadership = ConsensusLeader("node1", "n1:14053", local=True)
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
-        self.node_state.change_agreements(Agreements(), complete=True)
+        self.node_state.change_registry(Registry(), complete=True)
 
     async def look(self) -> None:
         """Let discovery tell how the topology is now."""

@@ -10,7 +10,6 @@ from datetime import UTC, datetime, timedelta
 from primacy.consensus.v1 import registry_pb2
 
 from services.recovery.audit import Audit
-from services.recovery.authorization import Authorization
 from services.recovery.core.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import PublishedPrimary
@@ -19,6 +18,7 @@ from services.recovery.core.model.step import Step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node import RecoveryNode
 from services.recovery.node_state import NodeState
+from services.recovery.policy import Policies
 from services.recovery.ports import (
     Consensus,
     Executor,
@@ -26,7 +26,7 @@ from services.recovery.ports import (
     RecoveryLease,
     SideEffectHandlers,
 )
-from services.shared.agreements.policy import Defaults
+from services.shared.registry.policy import Defaults
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import StaleFencingToken
 from services.shared.topology.key import InstanceKey
@@ -280,7 +280,7 @@ def recovery_node(
     return RecoveryNode(
         "node1",
         state,
-        Authorization(state, defaults or Defaults(), planning),
+        Policies(state, defaults or Defaults(), planning),
         HeldLease(lease) if isinstance(lease, FakeLease) else lease,
         consensus,
         executor,

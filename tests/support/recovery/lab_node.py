@@ -13,8 +13,8 @@ from services.recovery.core.model.recovery import Record
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node_state import NodeState
 from services.recovery.ports import SideEffectHandlers
-from services.shared.agreements.agreements import Agreements
-from services.shared.agreements.policy import Defaults, Mode
+from services.shared.registry.items import Registry
+from services.shared.registry.policy import Defaults, Mode
 from tests.support.eventually import eventually
 from tests.support.recovery.fakes import FakeLease, recovery_node
 from tests.support.recovery.lab_world import LabWorld
@@ -54,7 +54,7 @@ class LabNode:
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
-        self.node_state.change_agreements(Agreements(), complete=True)
+        self.node_state.change_registry(Registry(), complete=True)
 
     @asynccontextmanager
     async def acting(self) -> AsyncIterator[None]:

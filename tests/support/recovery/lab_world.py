@@ -14,7 +14,6 @@ import pytest
 
 from services.discovery.core.observe import server_settings
 from services.discovery.core.statements import SELECT_IDLE_EVENTS
-from services.recovery.authorization import Authorization
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.errors import LeaseLost
@@ -26,10 +25,11 @@ from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.node_state import NodeState
+from services.recovery.policy import Policies
 from services.recovery.runner import RecoveryRunner
 from services.recovery.wire.downtimes import LostDowntimes
-from services.shared.agreements.policy import Defaults
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.registry.policy import Defaults
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -198,7 +198,7 @@ class LabWorld:
             audit=self.stops.append,
             side_effects=replace(NO_SIDE_EFFECT_HANDLERS, by_kind=by_kind),
         )
-        return RecoveryRunner(replace(node, authorization=_AllAllowed(self)), machine, lease.guard())
+        return RecoveryRunner(replace(node, policies=_AllAllowed(self)), machine, lease.guard())
 
     @property
     def _lost(self) -> LostDowntimes:
@@ -263,7 +263,7 @@ class LabWorld:
         return await self.carry_out(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
 
 
-class _AllAllowed(Authorization):
+class _AllAllowed(Policies):
     """Allows everything, and knows the topology of a world as it was last seen."""
 
     def __init__(self, world: LabWorld) -> None:

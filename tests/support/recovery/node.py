@@ -18,8 +18,8 @@ from services.recovery.core.model.recovery import InterruptedStep, Record, Recov
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node_state import NodeState
 from services.recovery.ports import SideEffectHandlers
-from services.shared.agreements.agreements import Agreements
-from services.shared.agreements.policy import Defaults, Mode
+from services.shared.registry.items import Registry
+from services.shared.registry.policy import Defaults, Mode
 from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
@@ -27,7 +27,7 @@ from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 from tests.support.recovery.topologies import CLUSTER, P, primary, replica
-from tests.support.registry_items import agreed_after
+from tests.support.registry_items import registry_after
 
 FINDING: Final = Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True)
 
@@ -94,17 +94,17 @@ class Node:
         self.node_state.change_findings((), (), first=True)
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
-        self.node_state.change_agreements(Agreements(), complete=True)
+        self.node_state.change_registry(Registry(), complete=True)
 
     def find(self, finding: Finding = FINDING) -> None:
         """Let analysis say something."""
         self.node_state.change_findings((finding,), (), first=False)
         self.app.consider()
 
-    def agree(self, *items: Message) -> None:
+    def apply_registry(self, *items: Message) -> None:
         """Let the registry say something."""
-        agreed = agreed_after(self.node_state.agreed, *items, revision=self.node_state.agreed.policy_revision)
-        self.node_state.change_agreements(agreed, complete=True)
+        registry = registry_after(self.node_state.registry, *items, revision=self.node_state.registry.policy_revision)
+        self.node_state.change_registry(registry, complete=True)
         self.app.consider()
 
     def echo(self) -> None:

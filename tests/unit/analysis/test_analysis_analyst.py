@@ -7,7 +7,6 @@ from datetime import timedelta
 
 import pytest
 
-from services.analysis.core.agreed import Consequences, EndedRecovery
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.kinds import AnyKind, FindingKind, NoticeKind
 from services.analysis.core.model import (
@@ -18,6 +17,7 @@ from services.analysis.core.model import (
     TopologyDelta,
     TopologyProgress,
 )
+from services.analysis.core.registry import Consequences, EndedRecovery
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, Maintenance
 from services.shared.topology.key import InstanceKey

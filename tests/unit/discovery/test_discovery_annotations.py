@@ -14,11 +14,11 @@ from services.discovery.core.classification import Classification, Classifiers, 
 from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import EndpointIgnored, Limits, ProbeDepth, Remembered
 from services.discovery.core.topology import Topology
-from services.shared.agreements.agreements import Agreements, Scope
+from services.shared.registry.items import Registry, Scope
 from services.shared.topology.channel import ChannelSettings
 from services.shared.topology.instance import Downtime, Instance, Problem, PromotionRule, Tag
 from services.shared.topology.reading import ReadingGap
-from tests.support.registry_items import agreements, downtime_item, pool_item, rule_item, tag_item, written
+from tests.support.registry_items import downtime_item, pool_item, registry_of, rule_item, tag_item, written
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 
@@ -93,14 +93,14 @@ def test_what_was_classified_survives_a_restart() -> None:
 def test_what_the_group_agreed_on_is_shown_while_it_holds() -> None:
     topology = topology_of(P, R1)
     (cluster_id,) = topology.clusters
-    agreed = agreements(
+    registry = registry_of(
         downtime_item(Scope(cluster_id), at(10), at(20), written("ann", "disk")),
         rule_item(key("r1"), PromotionRule.MUST_NOT),
         tag_item(key("r1"), "size", "big"),
         pool_item("readers", (key("r1"),)),
         registry_pb2.ClusterName(cluster_id=cluster_id, alias="shop", domain="shop.example"),
     )
-    topology.agree(agreed, at(5))
+    topology.apply_registry(registry, at(5))
     replica = topology.instances[key("r1")]
     assert (replica.promotion_rule, replica.tags, replica.pools) == (
         PromotionRule.MUST_NOT,
@@ -114,9 +114,9 @@ def test_what_the_group_agreed_on_is_shown_while_it_holds() -> None:
     assert topology.instances[key("r1")].downtime == Downtime("ann", "disk", at(20))
     topology.note_time(at(21))
     assert topology.instances[key("r1")].downtime is None
-    elsewhere = replace(agreed, tags={**agreed.tags, (key("r2"), "size"): registry_pb2.Tag(name="size")})
-    assert not topology.agree(elsewhere, at(21)), "nothing is derived again for a server that is not known"
-    topology.agree(Agreements(), at(22))
+    elsewhere = replace(registry, tags={**registry.tags, (key("r2"), "size"): registry_pb2.Tag(name="size")})
+    assert not topology.apply_registry(elsewhere, at(21)), "nothing is derived again for a server that is not known"
+    topology.apply_registry(Registry(), at(22))
     assert topology.instances[key("r1")].tags == ()
     assert topology.clusters[cluster_id].alias == "p:3306"
 

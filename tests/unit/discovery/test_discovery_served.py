@@ -35,7 +35,7 @@ from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.instance import ReportedReplica
 from services.shared.topology.reading import ReadingGap
 from tests.support.eventually import eventually
-from tests.support.registry_items import agreements, pool_item, tag_item
+from tests.support.registry_items import pool_item, registry_of, tag_item
 from tests.unit.discovery.fleets import REFUSED, instance, key
 from tests.unit.discovery.watched_fleet import ScriptedProber, ScriptedRunner, settings_for
 
@@ -205,7 +205,7 @@ FILTERS = {
 
 async def test_instances_are_filtered(served: Served) -> None:
     tag, pool = tag_item(R1.key, "size", "big"), pool_item("readers", (R1.key, R2.key))
-    served.app.agree(agreements(tag, pool))
+    served.app.apply_registry(registry_of(tag, pool))
     for name, (wanted, found) in FILTERS.items():
         response = await served.stub.ListInstances(pb.ListInstancesRequest(filter=wanted), timeout=10)
         assert [one.endpoint.host for one in response.instances] == found, name

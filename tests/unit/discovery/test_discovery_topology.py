@@ -12,7 +12,7 @@ from primacy.consensus.v1 import registry_pb2
 from services.discovery.core.membership import new_cluster_id
 from services.discovery.core.model import Delta, DirectoryEntry, Limits, ProbeDepth, ProbeFailure, Remembered
 from services.discovery.core.topology import Topology
-from services.shared.agreements.agreements import FLEET, Agreements
+from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.key import InstanceKey
@@ -364,9 +364,9 @@ def test_changes_in_order_make_the_whole(history: list[Instance | tuple[str, Pro
             assert one.cluster_id == parent.cluster_id
 
 
-def anew() -> Agreements:
+def anew() -> Registry:
     """Return registry entries with which everything is derived anew, without any effect."""
-    return Agreements(downtimes={FLEET: registry_pb2.Downtime()})
+    return Registry(downtimes={FLEET: registry_pb2.Downtime()})
 
 
 @settings(max_examples=200)
@@ -380,7 +380,7 @@ def test_change_leads_to_what_deriving_everything_anew_would(
             continue  # What these change of others shows with the next reading of those.
         applied(topology, event, number)
         before = dict(topology.instances)
-        topology.agree(anew(), at(number))
+        topology.apply_registry(anew(), at(number))
         assert topology.instances == before
 
 
@@ -405,7 +405,7 @@ def test_reading_without_news_leads_to_what_deriving_everything_anew_would(seed:
         assert short.clusters == thorough.clusters
         for topology in (short, thorough):
             topology.note_time(at(at_s))
-            assert not topology.agree(anew(), at(at_s))
+            assert not topology.apply_registry(anew(), at(at_s))
 
 
 def test_reading_that_becomes_outdated_and_recent_again_changes_nothing_else() -> None:

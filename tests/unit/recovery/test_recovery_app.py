@@ -22,8 +22,8 @@ from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.plan.returned_server import OWNER, REASON
-from services.shared.agreements.agreements import Agreements, Scope
-from services.shared.agreements.policy import Mode
+from services.shared.registry.items import Registry, Scope
+from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader
 from services.shared.topology.channel import ThreadState
@@ -234,14 +234,14 @@ async def test_downtime_of_a_lost_replica_does_not_protect_a_former_primary_that
         a = fleet.servers[key("a")]
         now, scope = utc_now(), Scope(instance=P)
         begin, end_time = now - timedelta(hours=1), now + timedelta(hours=1)
-        node.agree(downtime_item(scope, begin, end_time, written("ada", "disk", 1)))
+        node.apply_registry(downtime_item(scope, begin, end_time, written("ada", "disk", 1)))
         entry = PublishedPrimary(
             CLUSTER, "shop", key("a"), a.server_uuid, 2, (ReplacedPrimary(P, primary().server_uuid, 1),)
         )
         node.node_state.change_primaries([entry], first=True)
         await quiet(node)
         assert fleet.writable() == ["a", "p"], "a person wants it left alone"
-        node.agree(downtime_item(scope, begin, end_time, written(OWNER, REASON, 2)))
+        node.apply_registry(downtime_item(scope, begin, end_time, written(OWNER, REASON, 2)))
         await node.closed()
         assert (fleet.writable(), ended) == (["a"], [P])
 
@@ -278,7 +278,7 @@ async def test_request_that_finds_nothing_to_act_upon_says_why() -> None:
     node.node_state.change_findings((), (P,), first=False)
     scope, hour = Scope(CLUSTER), timedelta(hours=1)
     held = maintenance_item(scope, utc_now() - hour, utc_now() + hour, written("ada", "disks"))
-    node.node_state.agreed = Agreements(maintenances={scope: held})
+    node.node_state.registry = Registry(maintenances={scope: held})
     with pytest.raises(NoActionableFinding, match=f"by ada .*`primacy maintenance end {CLUSTER}`"):
         await node.app.requests.start(P, "", Terms(), "me")
 

@@ -18,7 +18,7 @@ from services.recovery.core.model.recovery import Acknowledgement, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.messages.convert_requests import wanted_from_proto
 from services.recovery.server import RecoveryServicer
-from services.shared.agreements.policy import Mode
+from services.shared.registry.policy import Mode
 from services.shared.runtime.errors import InvalidField
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fleet import FakeFleet

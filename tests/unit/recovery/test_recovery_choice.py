@@ -10,7 +10,8 @@ import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Downtime, Maintenance, Problem, PromotionRule
 from tests.support.recovery.topologies import (
@@ -78,7 +79,7 @@ def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_ma
     )
     made = planned(*servers)
     assert (made.chosen, made.loss.state, made.loss.transaction_count) == (key("a"), LossState.BOUNDED, 10)
-    made = planned(*servers, policy=PlanningPolicy(durability=DurabilityRule.LOSSLESS))
+    made = planned(*servers, policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
     assert (made.chosen, made.loss.state) == (key("d"), LossState.PROVEN_NONE)
 
 

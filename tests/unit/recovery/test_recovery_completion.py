@@ -14,8 +14,9 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.returned_server import OWNER, REASON, recovered_replicas
 from services.recovery.core.plan.situation import Situation
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.workflows.machine import RecoveryMachine
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.server import SemiSync
@@ -114,7 +115,7 @@ def test_nothing_is_said_of_it_where_the_failed_primary_did_not_wait() -> None:
 
 def test_where_nothing_may_be_lost_it_waits_before_it_takes_writes() -> None:
     over = fleet(replica("a", 110, semi_sync=ACKER), replica("b", semi_sync=ACKER))
-    finished = run(over, PlanningPolicy(durability=DurabilityRule.LOSSLESS))
+    finished = run(over, PlanningPolicy(loss_rule=LossRule.LOSSLESS))
     promote = finished.last_step(StepKind.PROMOTE)
     assert promote is not None
     assert promote.statements[0] == "SET GLOBAL rpl_semi_sync_source_wait_for_replica_count = 1"

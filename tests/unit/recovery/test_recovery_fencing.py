@@ -15,7 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.workflows.workflow import FENCERS_HOLD
 from services.recovery.hooks.caller import event_to_proto
 from services.recovery.hooks.reading import read_hooks
-from services.shared.agreements.agreements import Scope
+from services.shared.registry.items import Scope
 from services.shared.topology.snapshot_file import SnapshotFileError
 from tests.support.eventually import eventually
 from tests.support.recovery.node import Node, dead_primary, running
@@ -38,7 +38,7 @@ def node(*able: str, alive: bool = False) -> Node:
 
 async def test_nobody_is_promoted_when_no_fencer_succeeds() -> None:
     async with running(node()) as made:
-        made.agree(DEMANDED)
+        made.apply_registry(DEMANDED)
         made.find()
         ended = await made.closed()
     assert ended.state is RecoveryState.FAILED
@@ -50,7 +50,7 @@ async def test_nobody_is_promoted_when_no_fencer_succeeds() -> None:
 
 async def test_first_fencer_that_succeeds_is_enough_and_stands_in_the_journal() -> None:
     async with running(node("ipmi", "switch")) as made:
-        made.agree(DEMANDED)
+        made.apply_registry(DEMANDED)
         made.find()
         ended = await made.closed()
     assert ended.state is RecoveryState.SUCCEEDED
@@ -63,7 +63,7 @@ async def test_first_fencer_that_succeeds_is_enough_and_stands_in_the_journal() 
 
 async def test_fencers_are_not_asked_when_the_primary_itself_was_made_read_only() -> None:
     async with running(node(alive=True)) as made:
-        made.agree(DEMANDED)
+        made.apply_registry(DEMANDED)
         made.find()
         ended = await made.closed()
     assert (ended.state, made.fencers.asked) == (RecoveryState.SUCCEEDED, [])
@@ -82,7 +82,7 @@ async def test_without_the_policy_a_promotion_goes_on_unfenced_and_says_so() -> 
 async def test_lost_lease_asks_no_fencer() -> None:
     made = node("ipmi")
     async with running(made):
-        made.agree(DEMANDED)
+        made.apply_registry(DEMANDED)
         made.executor.hold_before = StepKind.FENCE
         made.find()
         await eventually(lambda: made.executor.holding, within=5)
@@ -94,7 +94,7 @@ async def test_lost_lease_asks_no_fencer() -> None:
 async def test_cancelled_failover_asks_no_fencer_any_more() -> None:
     made = node("ipmi")
     async with running(made):
-        made.agree(DEMANDED)
+        made.apply_registry(DEMANDED)
         made.executor.hold_before = StepKind.FENCE
         made.find()
         await eventually(lambda: made.executor.holding, within=5)
@@ -146,6 +146,6 @@ async def test_plan_says_what_depends_on_the_fence() -> None:
     made = node()
     for policy, told in ((None, False), (DEMANDED, True)):
         if policy is not None:
-            made.agree(policy)
+            made.apply_registry(policy)
         fence = next(each for each in (await made.app.requests.plan(P)).steps if each.kind is StepKind.FENCE)
         assert ("no server is promoted" in fence.outcome) is told

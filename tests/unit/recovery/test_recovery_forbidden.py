@@ -19,7 +19,7 @@ from tests.support.recovery.topologies import CLUSTER, P
 from tests.support.registry_commands import begin_downtime, end_downtime, set_setting
 
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
-AGREED: Final = [
+REGISTRY_BLOCKERS: Final = [
     pytest.param(
         set_setting(origin("q1"), "recoveries", "off"),
         set_setting(origin("q2"), "recoveries", "on"),
@@ -44,7 +44,7 @@ AGREED: Final = [
 ]
 
 
-@pytest.mark.parametrize(("forbid", "lift", "blocker", "remedy"), AGREED)
+@pytest.mark.parametrize(("forbid", "lift", "blocker", "remedy"), REGISTRY_BLOCKERS)
 async def test_forbidden_recovery_is_a_blocker_until_what_forbids_it_changes(
     forbid: Command, lift: Command, blocker: BlockerKind, remedy: str
 ) -> None:
@@ -65,7 +65,7 @@ async def test_forbidden_recovery_is_a_blocker_until_what_forbids_it_changes(
         assert journal.kept == {}
         assert P in node.executor.released, "connections that were opened ahead are closed"
         journal.script.apply(lift)
-        node.agree()
+        node.apply_registry()
         assert (await node.closed()).state is RecoveryState.SUCCEEDED
 
 

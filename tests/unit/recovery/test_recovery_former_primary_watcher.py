@@ -18,8 +18,8 @@ from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.policy import PlanningPolicy, RejoinExtra
-from services.shared.agreements.agreements import Scope
-from services.shared.agreements.policy import Mode
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import Mode
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
@@ -169,7 +169,7 @@ async def test_former_primary_in_downtime_is_left_alone_when_it_wakes_up() -> No
     fleet.dead.discard(P)
     async with running(Node(fleet)) as node:
         now = datetime.now(UTC)
-        node.agree(downtime_item(Scope(instance=P), now - timedelta(hours=1), now + timedelta(hours=1)))
+        node.apply_registry(downtime_item(Scope(instance=P), now - timedelta(hours=1), now + timedelta(hours=1)))
         node.node_state.change_primaries([entry(fleet.servers[key("a")], primary())], first=True)
         node.app.consider()
         await eventually(lambda: ("p", 7) in node.executor.awaited, within=5)

@@ -13,8 +13,8 @@ from services.recovery.core.gates.registry_gates import Brake, GateContext, brak
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.shared.agreements.agreements import FLEET, Agreements, Scope
-from services.shared.agreements.policy import (
+from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.registry.policy import (
     Defaults,
     Mode,
     Observation,
@@ -150,16 +150,16 @@ ADA: Final = written("ada", "network works")
 IN_AN_HOUR: Final = NOW + HOUR
 
 
-def down(scope: Scope) -> Agreements:
-    return Agreements(downtimes={scope: downtime_item(scope, NOW - HOUR, IN_AN_HOUR, ADA)})
+def down(scope: Scope) -> Registry:
+    return Registry(downtimes={scope: downtime_item(scope, NOW - HOUR, IN_AN_HOUR, ADA)})
 
 
-def taken(scope: Scope) -> Agreements:
-    return Agreements(maintenances={scope: maintenance_item(scope, NOW - HOUR, IN_AN_HOUR, ADA)})
+def taken(scope: Scope) -> Registry:
+    return Registry(maintenances={scope: maintenance_item(scope, NOW - HOUR, IN_AN_HOUR, ADA)})
 
 
-OFF: Final = Agreements(settings={"recoveries": setting_item("recoveries", "off", ADA)})
-AGREED = [
+OFF: Final = Registry(settings={"recoveries": setting_item("recoveries", "off", ADA)})
+REGISTRY_BLOCKERS = [
     pytest.param(OFF, BlockerKind.RECOVERIES_DISABLED, None, "primacy setting set recoveries on", id="off switch"),
     pytest.param(
         down(Scope(instance=P)),
@@ -177,11 +177,11 @@ AGREED = [
 ]
 
 
-@pytest.mark.parametrize(("agreed", "blocker", "until", "unblocks"), AGREED)
+@pytest.mark.parametrize(("registry", "blocker", "until", "unblocks"), REGISTRY_BLOCKERS)
 def test_what_people_agreed_on_says_until_when_by_whom_and_what_lifts_it(
-    agreed: Agreements, blocker: BlockerKind, until: Any, unblocks: str
+    registry: Registry, blocker: BlockerKind, until: Any, unblocks: str
 ) -> None:
-    blocked = first_blocker(FINDING, seen(agreed=agreed))
+    blocked = first_blocker(FINDING, seen(registry=registry))
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (blocker, until, "ada")
     assert "ada (network works)" in blocked.reason
@@ -190,9 +190,9 @@ def test_what_people_agreed_on_says_until_when_by_whom_and_what_lifts_it(
 
 def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
     policy = policy_item(Scope(CLUSTER), Mode.ADVISE, expire_time=IN_AN_HOUR, by=ADA)
-    agreed = Agreements(policies={Scope(CLUSTER): policy})
+    registry = Registry(policies={Scope(CLUSTER): policy})
     blocked = first_blocker(
-        FINDING, seen(agreed=agreed, policy=effective_policy(agreed.policies, Defaults(), CLUSTER, P))
+        FINDING, seen(registry=registry, policy=effective_policy(registry.policies, Defaults(), CLUSTER, P))
     )
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (BlockerKind.POLICY, IN_AN_HOUR, "ada")
@@ -294,7 +294,7 @@ def test_brake_is_a_setting_of_the_fleet(values: dict[str, str], brake: Brake) -
 
 
 def test_recovery_that_was_asked_for_tells_what_it_passed_by() -> None:
-    told = {each.name: each for each in passed_gates(FINDING, seen(agreed=OFF))}
+    told = {each.name: each for each in passed_gates(FINDING, seen(registry=OFF))}
     assert (told["switch"].open, told["policy"].open) == (False, True)
     assert "disabled" in told["switch"].said
 

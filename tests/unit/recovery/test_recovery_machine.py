@@ -13,10 +13,11 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Landmark, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import DEFAULT_POLICY, DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.recovery.core.workflows.workflow import HOLDS
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -397,8 +398,8 @@ def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availabil
 @pytest.mark.parametrize(
     "policy",
     [
-        pytest.param(PlanningPolicy(durability=DurabilityRule.BOUNDED, max_lost_transactions=1000), id="bounded"),
-        pytest.param(PlanningPolicy(durability=DurabilityRule.LOSSLESS), id="lossless"),
+        pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=1000), id="bounded"),
+        pytest.param(PlanningPolicy(loss_rule=LossRule.LOSSLESS), id="lossless"),
         pytest.param(PlanningPolicy(fence_required=True), id="a fence is demanded"),
     ],
 )

@@ -12,7 +12,7 @@ from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import leadership_from_proto
 from services.recovery.node_state import NodeState
-from services.shared.agreements.agreements import Agreements
+from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
@@ -30,9 +30,9 @@ def test_node_is_ready_when_every_part_was_heard() -> None:
     node_state.change_records((), first=True)
     assert not node_state.ready
     node_state.change_primaries((), first=True)
-    node_state.change_agreements(Agreements(), complete=False)
+    node_state.change_registry(Registry(), complete=False)
     assert not node_state.ready, "the rest of a long registry may forbid what the beginning allows"
-    node_state.change_agreements(Agreements(), complete=True)
+    node_state.change_registry(Registry(), complete=True)
     assert node_state.ready
 
 

@@ -12,8 +12,8 @@ from primacy.topology.v1 import topology_pb2
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.messages import convert
 from services.recovery.server import RecoveryServicer
-from services.shared.agreements.agreements import FLEET, Scope
-from services.shared.agreements.policy import LossRule, Mode
+from services.shared.registry.items import FLEET, Scope
+from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from tests.support.recovery.node import Node, dead_primary
 from tests.support.recovery.topologies import CLUSTER, P
@@ -82,7 +82,7 @@ async def test_policy_needs_a_scope_an_owner_and_a_known_cluster() -> None:
 
 async def test_standing_of_an_instance_names_each_source_and_the_fleets_switches() -> None:
     node = Node(dead_primary())
-    node.agree(
+    node.apply_registry(
         policy_item(FLEET, Mode.OBSERVE, LossRule.BOUNDED, 3, by=ADA),
         policy_item(Scope(instance=P), Mode.ACT, by=ADA),
         setting_item("recoveries", "off", ADA),
@@ -93,4 +93,4 @@ async def test_standing_of_an_instance_names_each_source_and_the_fleets_switches
     assert told.effective.loss_rule_source.written.owner == "ada"
     assert (told.recoveries_on, told.recoveries_off_by.reason) == (False, "careful")
     assert (told.brake.count, told.brake.HasField("paused_until_time")) == (10, False)
-    assert convert.effective_to_proto(node.app.node.authorization.policy()).mode == registry_pb2.Policy.MODE_OBSERVE
+    assert convert.effective_to_proto(node.app.node.policies.policy()).mode == registry_pb2.Policy.MODE_OBSERVE

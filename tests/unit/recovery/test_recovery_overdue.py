@@ -11,8 +11,9 @@ import pytest
 from services.recovery.core.commands import FreezeCommand
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.policy import DEFAULT_POLICY, DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.workflows.machine import RecoveryMachine
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.reading import Evidence, EvidenceKind, Suspicion
@@ -30,7 +31,7 @@ from tests.support.recovery.topologies import (
 )
 
 REFUSED: Final = Suspicion(NOW, evidence=(Evidence(None, EvidenceKind.REFUSED, NOW, errno.ECONNREFUSED),))
-LOSSLESS: Final = replace(DEFAULT_POLICY, durability=DurabilityRule.LOSSLESS)
+LOSSLESS: Final = replace(DEFAULT_POLICY, loss_rule=LossRule.LOSSLESS)
 BY_POSITION: Final[dict[str, Any]] = {"gtid_positioning": False, "read_position": BinlogPosition("binlog.1", 700)}
 
 

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 from services.recovery.core.model.plan import CandidateVerdict, LossState
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.positions import missing, union_all
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
@@ -46,7 +47,7 @@ POLICY = st.builds(
     prevent_cross_region=st.booleans(),
     fail_promotion_if_applier_behind=st.booleans(),
     promotion_ignore_hosts=st.sampled_from([(), ("^a:",), ("b", "c")]),
-    durability=st.sampled_from(DurabilityRule),
+    loss_rule=st.sampled_from(LossRule),
 )
 KIND = st.sampled_from([each for each in RecoveryKind if each is not RecoveryKind.FORMER_PRIMARY])
 
@@ -124,5 +125,5 @@ def test_every_replica_is_accounted_for(
 
 @given(FLEET, POLICY)
 def test_nobody_is_promoted_only_if_nobody_may_be(fleet: list[dict[str, Any]], policy: PlanningPolicy) -> None:
-    made = planned(*servers(fleet), policy=replace(policy, durability=DurabilityRule.AVAILABILITY_FIRST))
+    made = planned(*servers(fleet), policy=replace(policy, loss_rule=LossRule.AVAILABILITY_FIRST))
     assert made.chosen is not None or all(each.verdict is CandidateVerdict.REFUSED for each in made.candidates)

@@ -17,8 +17,8 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.situation import Situation
 from services.recovery.core.workflows.machine import RecoveryMachine
-from services.shared.agreements.agreements import Agreements
-from services.shared.agreements.policy import Defaults, effective_policy
+from services.shared.registry.items import Registry
+from services.shared.registry.policy import Defaults, effective_policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Journal, drive
@@ -101,10 +101,10 @@ def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tup
     return Record(recovery, False, 7, number, close_time=NOW - ago)
 
 
-def ask(finding: Finding, *records: Record, agreed: Agreements | None = None) -> BlockerKind | None:
+def ask(finding: Finding, *records: Record, registry: Registry | None = None) -> BlockerKind | None:
     policy = effective_policy({}, Defaults(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
-    seen = GateContext(leads, True, policy, records, NOW, agreed=agreed or Agreements())
+    seen = GateContext(leads, True, policy, records, NOW, registry=registry or Registry())
     blocked = first_blocker(finding, seen)
     return blocked.blocker if blocked else None
 
@@ -136,5 +136,5 @@ def test_what_replicas_find_out_is_waited_for(kind: str) -> None:
 
 
 def test_the_off_switch_holds_for_restarts() -> None:
-    off = Agreements(settings={"recoveries": setting_item("recoveries", "off")})
-    assert ask(LAGS, agreed=off) is BlockerKind.RECOVERIES_DISABLED
+    off = Registry(settings={"recoveries": setting_item("recoveries", "off")})
+    assert ask(LAGS, registry=off) is BlockerKind.RECOVERIES_DISABLED

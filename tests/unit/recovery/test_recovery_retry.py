@@ -21,7 +21,7 @@ from services.recovery.core.gates.registry_gates import Brake, Closed, GateConte
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.shared.agreements.policy import Defaults, effective_policy
+from services.shared.registry.policy import Defaults, effective_policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Problem, PromotionRule
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, key, primary, replica, snapshot

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.recovery import Record
-from services.shared.agreements.agreements import Scope
+from services.shared.registry.items import Scope
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.large_fleet import LargeFleet
@@ -53,7 +53,7 @@ async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
     def put_lost_in_downtime(record: Record) -> None:
         members = node.node_state.snapshot.members(record.recovery.cluster_id)
         gone = [each.key for each in members if each.channels and not each.reading.last_check_valid]
-        node.agree(*(downtime_item(Scope(instance=each), NOW, NOW + timedelta(days=36500)) for each in gone))
+        node.apply_registry(*(downtime_item(Scope(instance=each), NOW, NOW + timedelta(days=36500)) for each in gone))
 
     node.node_state.on_end = put_lost_in_downtime
 

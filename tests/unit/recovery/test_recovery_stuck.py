@@ -9,8 +9,9 @@ import pytest
 from services.recovery.core.model.plan import LossState, PromotionCandidate, Refusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import DEFAULT_POLICY, DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.workflows.machine import RecoveryMachine
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
@@ -84,12 +85,10 @@ def test_relay_log_of_the_stuck_one_is_kept_and_the_record_names_how_to_get_out_
 
 POLICIES = [
     pytest.param(PlanningPolicy(), "c", id="availability first"),
-    pytest.param(PlanningPolicy(durability=DurabilityRule.BOUNDED), "c", id="bounded"),
-    pytest.param(
-        PlanningPolicy(durability=DurabilityRule.BOUNDED, max_lost_transactions=10), "c", id="within the bound"
-    ),
-    pytest.param(PlanningPolicy(durability=DurabilityRule.BOUNDED, max_lost_transactions=9), "", id="beyond the bound"),
-    pytest.param(PlanningPolicy(durability=DurabilityRule.LOSSLESS), "", id="lossless"),
+    pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED), "c", id="bounded"),
+    pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=10), "c", id="within the bound"),
+    pytest.param(PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=9), "", id="beyond the bound"),
+    pytest.param(PlanningPolicy(loss_rule=LossRule.LOSSLESS), "", id="lossless"),
 ]
 
 
@@ -104,7 +103,7 @@ def test_policy_says_whether_the_loss_is_accepted(policy: PlanningPolicy, succes
     else:
         assert finished.state is RecoveryState.FAILED
         assert "a:3306: it did not apply its relay log: nothing was applied for 10 s" in finished.error
-        assert f"durability is {policy.durability.value}" in finished.error
+        assert f"durability is {policy.loss_rule.value}" in finished.error
 
 
 def test_primary_that_answers_takes_writes_again_rather_than_anything_is_lost() -> None:

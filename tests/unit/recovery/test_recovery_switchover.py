@@ -13,9 +13,10 @@ from services.recovery.core.commands import ApplierCommand, Command
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import Landmark, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -145,7 +146,7 @@ def test_where_nothing_may_be_lost_the_new_primary_waits_before_it_takes_writes(
     acker = replace(ACKER, source_enabled=False)
     source = replace(primary(reading=READ), semi_sync=replace(SEMI_SYNC, replica_enabled=False))
     fleet = FakeFleet(source, healthy("a", semi_sync=acker), healthy("b", semi_sync=acker))
-    machine = RecoveryMachine(recovery(), policy=PlanningPolicy(durability=DurabilityRule.LOSSLESS))
+    machine = RecoveryMachine(recovery(), policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet)
     promote = machine.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None

@@ -11,8 +11,9 @@ import pytest
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.promotion_choice import loss_veto
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy, contradictions
+from services.recovery.core.policy import PlanningPolicy, contradictions
 from services.recovery.offline import read_policy
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.snapshot_file import SnapshotFileError
 from tests.support.recovery.topologies import ACKER, READ, SEEN, SEMI_SYNC, entry, key, planned, primary, replica
@@ -35,8 +36,8 @@ VETOES = [
         {"executed": 99}, {"fail_promotion_if_applier_behind": True}, Refusal.APPLIER_BEHIND, id="applier behind"
     ),
     pytest.param({}, {"fail_promotion_if_applier_behind": True}, None, id="applier up to date"),
-    pytest.param({}, {"durability": DurabilityRule.LOSSLESS}, Refusal.LOSS, id="lossless, and asynchronous"),
-    pytest.param({}, {"durability": DurabilityRule.BOUNDED}, Refusal.LOSS, id="bounded, and asynchronous"),
+    pytest.param({}, {"loss_rule": LossRule.LOSSLESS}, Refusal.LOSS, id="lossless, and asynchronous"),
+    pytest.param({}, {"loss_rule": LossRule.BOUNDED}, Refusal.LOSS, id="bounded, and asynchronous"),
 ]
 
 
@@ -72,8 +73,8 @@ def test_time_since_the_primary_failed_is_no_lag(facts: dict[str, Any], promoted
 
 def test_proven_loss_of_nothing_satisfies_every_durability() -> None:
     servers = (primary(semi_sync=SEMI_SYNC), replica("a", 110, semi_sync=ACKER), replica("b", 100, semi_sync=ACKER))
-    for durability in DurabilityRule:
-        made = planned(*servers, policy=PlanningPolicy(durability=durability))
+    for durability in LossRule:
+        made = planned(*servers, policy=PlanningPolicy(loss_rule=durability))
         assert (made.chosen, made.loss.state) == (key("a"), LossState.PROVEN_NONE)
 
 
@@ -135,6 +136,6 @@ def test_policy_file_is_read_or_named_by_field_and_line() -> None:
     ],
 )
 def test_bound_of_a_loss_is_a_number_of_transactions(loss: Loss, refused: bool) -> None:
-    forbidden = loss_veto(loss, PlanningPolicy(durability=DurabilityRule.BOUNDED, max_lost_transactions=5))
+    forbidden = loss_veto(loss, PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
     assert (forbidden is not None) is refused
     assert [field for field, _ in contradictions(PlanningPolicy(max_lost_transactions=5))] == ["max_lost_transactions"]

@@ -22,7 +22,7 @@ from services.ctl.commands.registry.requests import (
 )
 from services.ctl.session import CommandSession, command
 from services.ctl.views.registry import standing_lines
-from services.shared.agreements.policy import Mode, WithoutObservers
+from services.shared.registry.policy import Mode, WithoutObservers
 
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its id, alias or any member), or HOST:PORT.")

@@ -23,8 +23,8 @@ from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import AUTOMATIC, Record
 from services.recovery.core.model.step import RecoveryState
-from services.shared.agreements.agreements import Agreements, Scope, author, end_of
-from services.shared.agreements.policy import EffectivePolicy, Mode
+from services.shared.registry.items import Registry, Scope, author, end_of
+from services.shared.registry.policy import EffectivePolicy, Mode
 
 COUNT_SETTING: Final = "brake.recoveries"
 """Setting: maximum number of recoveries, absolute or as a share of the clusters (`40%`); `0` = no brake."""
@@ -128,7 +128,7 @@ class GateContext:
     now: datetime
     superseded: str = ""
     forbidden: RecoveryForbidden | None = None
-    agreed: Agreements = field(default_factory=Agreements)
+    registry: Registry = field(default_factory=Registry)
     brake: Brake = field(default_factory=Brake)
     paused_until: datetime | None = None
     vetoed: str = ""
@@ -189,12 +189,12 @@ def policy(_: Finding, seen: GateContext) -> Closed | None:
 
 
 def _end_of_policy(seen: GateContext, scope: Scope | None) -> datetime | None:
-    found = seen.agreed.policies.get(scope) if scope is not None else None
+    found = seen.registry.policies.get(scope) if scope is not None else None
     return found.expire_time.ToDatetime(UTC) if found is not None and found.HasField("expire_time") else None
 
 
 def switch(_: Finding, seen: GateContext) -> Closed | None:
-    setting = seen.agreed.recoveries_off
+    setting = seen.registry.recoveries_off
     if setting is None:
         return None
     return Closed(
@@ -207,7 +207,7 @@ def switch(_: Finding, seen: GateContext) -> Closed | None:
 
 def maintenance(finding: Finding, seen: GateContext) -> Closed | None:
     """Closed while the instance or its cluster is in maintenance by another owner."""
-    found = seen.agreed.maintenance_of(finding.cluster_id, finding.instance, seen.now)
+    found = seen.registry.maintenance_of(finding.cluster_id, finding.instance, seen.now)
     if found is None:
         return None
     reason = f"{Scope.of(found)} is in maintenance until {moment(end_of(found))}, by {author(found.written)}"
@@ -222,7 +222,7 @@ def end_of_maintenance(held: pb.Maintenance) -> str:
 
 
 def downtime(finding: Finding, seen: GateContext) -> Closed | None:
-    found = seen.agreed.downtime_of(finding.cluster_id, finding.instance, seen.now)
+    found = seen.registry.downtime_of(finding.cluster_id, finding.instance, seen.now)
     if found is not None:
         scope, end_time = Scope.of(found), end_of(found)
         reason = f"{scope} is in downtime until {moment(end_time)}, by {author(found.written)}"

@@ -40,8 +40,9 @@ from services.recovery.core.plan.replicate_from import (
     why_not_replicate_from,
 )
 from services.recovery.core.plan.situation import silence
-from services.recovery.core.policy import DEFAULT_POLICY, DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Problem, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -194,7 +195,7 @@ def _order(replica: Instance, field: Field) -> tuple[object, ...]:
     version = replica.version_numbers
     delayed = bool(configured_delay(replica))
     return (
-        delayed and field.policy.durability is DurabilityRule.AVAILABILITY_FIRST,
+        delayed and field.policy.loss_rule is LossRule.AVAILABILITY_FIRST,
         (behind is None, behind or 0),
         delayed
         or needs_long_to_apply(replica, field.failed.key, field.policy)

@@ -30,7 +30,8 @@ from services.recovery.core.plan.candidate import (
 )
 from services.recovery.core.plan.positions import Held, applied_all, lag_at_failure, missing, union
 from services.recovery.core.plan.replicate_from import configured_delay, has_filters, why_not_replicate_from
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 
@@ -196,7 +197,7 @@ def _feeds(replica: Instance, successor: Instance, search: Search) -> bool:
     if replica.key in policy.hands_off or why_no_source(replica) is not None or has_filters(replica):
         return False
     slow = bool(configured_delay(replica)) or needs_long_to_apply(replica, field.failed.key, policy)
-    if slow and policy.durability is DurabilityRule.AVAILABILITY_FIRST:
+    if slow and policy.loss_rule is LossRule.AVAILABILITY_FIRST:
         return False
     return not replace(search, choice=search.choice.instead(replica, {})).why_not(successor)
 
@@ -325,15 +326,15 @@ def applier_veto(successor: Instance, source: InstanceKey, policy: PlanningPolic
 def loss_veto(loss: Loss, policy: PlanningPolicy) -> Veto | None:
     """Return the veto for a loss that is larger, or less certain, than the durability setting allows."""
     lost, limit = loss.transaction_count, policy.max_lost_transactions
-    match policy.durability:
-        case DurabilityRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
+    match policy.loss_rule:
+        case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
             return Refusal.LOSS, f"a loss of transactions cannot be excluded ({loss.proof}), and durability is lossless"
-        case DurabilityRule.BOUNDED if loss.state is LossState.UNKNOWN:
+        case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
             return (
                 Refusal.LOSS,
                 f"the number of lost transactions is not known ({loss.proof}), and durability is bounded",
             )
-        case DurabilityRule.BOUNDED if (
+        case LossRule.BOUNDED if (
             loss.state is LossState.BOUNDED and limit is not None and (lost is None or lost > limit)
         ):
             many = "an unknown number of" if lost is None else lost

@@ -45,12 +45,13 @@ from services.recovery.core.plan.steps import (
     promote_step,
     waits_for,
 )
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.statements import make_read_only
 from services.recovery.core.workflows.former_primary import fenced_set
 from services.recovery.core.workflows.promotion import PromotionWorkflow
 from services.recovery.core.workflows.workflow import FENCERS_HOLD, Actions, StepLog
 from services.shared.mysql.gtid import GtidSet
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -89,7 +90,7 @@ class FailoverWorkflow(PromotionWorkflow):
         Another one can be promoted without them, and has all transactions that the failed primary is known to have had.
         """
         found, snapshot = overdue_replicas(situation), situation.snapshot
-        if not found or self._policy.durability is not DurabilityRule.AVAILABILITY_FIRST:
+        if not found or self._policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
             return frozenset()
         without = [unreadable(snapshot.instances[key], "it is overdue") for key in found]
         chosen = plan(replace(situation, snapshot=snapshot.with_instances(without))).chosen
@@ -236,7 +237,7 @@ class FailoverWorkflow(PromotionWorkflow):
             first = self._log.reading(interim)
             following = catch_up_step(successor, self._log.recovery.source_before(successor.key), interim)
         others = any(each.verdict is CandidateVerdict.ELIGIBLE for each in self._log.recovery.candidates)
-        available = self._policy.durability is DurabilityRule.AVAILABILITY_FIRST
+        available = self._policy.loss_rule is LossRule.AVAILABILITY_FIRST
         self._log.longest_drain = _LONGEST_DRAIN if others and available else None
         running = self._log.running((drain_step(first), following))
         return Actions((*ended, *running), self._log.hand_out(running[:1]))
@@ -347,7 +348,7 @@ class FailoverWorkflow(PromotionWorkflow):
 
     def _may_pass_over(self, result: StepResult) -> bool:
         """Return whether another replica may be promoted although this one may have been writable for a moment."""
-        available = self._policy.durability is DurabilityRule.AVAILABILITY_FIRST and not self._policy.fence_required
+        available = self._policy.loss_rule is LossRule.AVAILABILITY_FIRST and not self._policy.fence_required
         return result.gone and available
 
     def _pass_over(self, promote: Step, error: str) -> Step:

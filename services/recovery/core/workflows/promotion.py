@@ -38,8 +38,9 @@ from services.recovery.core.plan.steps import (
     why_unprotected,
     with_events,
 )
-from services.recovery.core.policy import DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.workflows.workflow import Actions, StepLog, Workflow
+from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -250,7 +251,7 @@ class PromotionWorkflow(Workflow):
             keys = promote.instance, self._log.recovery.failed
             successor, failed = (self._log.reading(key) for key in keys)
             promote = with_events(promote, successor, failed, self._policy)
-        lossless = self._policy.durability is DurabilityRule.LOSSLESS
+        lossless = self._policy.loss_rule is LossRule.LOSSLESS
         sent = tuple(sql for step in self._protection() for sql in step.statements) if lossless else ()
         off = tuple(sql.removesuffix("ON") + "OFF" for sql in sent if sql.endswith("_enabled = ON"))
         return replace(promote, statements=(*sent, *promote.statements), undo=(*off, *promote.undo))

@@ -10,11 +10,11 @@ import grpc
 from primacy.consensus.v1 import consensus_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.shared.agreements.agreements import Agreements
+from services.shared.registry.items import Registry
 from services.shared.runtime.grpc_client import follow
 
 
-class AgreementsClient:
+class RegistryClient:
     """Watches the registry of one consensus member."""
 
     def __init__(self, channel: grpc.aio.Channel, endpoint: str, longest_silence: timedelta) -> None:
@@ -23,15 +23,15 @@ class AgreementsClient:
         self._name = f"consensus at {endpoint}"
         self._silence = longest_silence
 
-    async def watch(self) -> AsyncGenerator[Agreements, None]:
+    async def watch(self) -> AsyncGenerator[Registry, None]:
         """Yield the complete registry, first as it is, then after each change, or raise `DependencyUnavailable`."""
-        agreements, first, changed = Agreements(), True, False
+        registry, first, changed = Registry(), True, False
         call = self._stub.WatchRegistry(pb.WatchRegistryRequest())
         async with aclosing(follow(call, self._name, self._silence)) as messages:
             async for message in messages:
                 changed = changed or first or bool(message.changed or message.removed)
-                agreements = agreements.after(message, first=first)
+                registry = registry.after(message, first=first)
                 first = False
                 if message.complete and changed:
                     changed = False
-                    yield agreements
+                    yield registry

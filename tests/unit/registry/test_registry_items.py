@@ -5,20 +5,19 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from google.protobuf.message import Message
 from primacy.consensus.v1 import registry_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.shared.agreements.agreements import Agreements, Scope
+from services.shared.registry.items import Registry, Scope
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.registry_items import (
-    agreed_after,
-    agreements,
     downtime_item,
     maintenance_item,
     pool_item,
+    registry_after,
+    registry_of,
     rule_item,
     setting_item,
     tag_item,
@@ -32,18 +31,14 @@ DB2: Final = InstanceKey("db2", 3306)
 ADA: Final = written("ada", "disk swap", 7, NOW)
 
 
-def agreed(*items: Message) -> Agreements:
-    return agreements(*items)
-
-
 def down(scope: Scope, begin: datetime = NOW - HOUR, end: datetime = NOW + HOUR) -> registry_pb2.Downtime:
     return downtime_item(scope, begin, end, ADA)
 
 
 def test_items_come_change_and_go() -> None:
-    first = agreed(setting_item("recoveries", "off", ADA), rule_item(DB1, PromotionRule.PREFER))
+    first = registry_of(setting_item("recoveries", "off", ADA), rule_item(DB1, PromotionRule.PREFER))
     assert first.recoveries_off is not None
-    second = agreed_after(
+    second = registry_after(
         first, setting_item("recoveries", "on", ADA), removed=[rule_item(DB1, PromotionRule.PREFER)], revision=9
     )
     assert (second.recoveries_off, second.rules, second.policy_revision) == (None, {}, 9)
@@ -52,25 +47,25 @@ def test_items_come_change_and_go() -> None:
 
 def test_item_that_went_and_came_back_in_one_message_is_there() -> None:
     rule = rule_item(DB1, PromotionRule.PREFER)
-    assert agreed_after(agreed(rule), rule, removed=[rule]).rules == {DB1: rule}
+    assert registry_after(registry_of(rule), rule, removed=[rule]).rules == {DB1: rule}
 
 
 def test_downtime_of_a_cluster_holds_for_its_instances_and_their_own_comes_first() -> None:
     whole, own = down(Scope("c1")), down(Scope(instance=DB1))
-    assert agreed(whole, own).downtime_of("c1", DB1, NOW) == own
-    assert agreed(whole, own).downtime_of("c1", DB2, NOW) == whole
-    assert agreed(whole).downtime_of("c2", DB2, NOW) is None
+    assert registry_of(whole, own).downtime_of("c1", DB1, NOW) == own
+    assert registry_of(whole, own).downtime_of("c1", DB2, NOW) == whole
+    assert registry_of(whole).downtime_of("c2", DB2, NOW) is None
 
 
 def test_downtime_holds_from_its_begin_until_before_its_end() -> None:
-    found = agreed(down(Scope("c1"), NOW, NOW + HOUR))
+    found = registry_of(down(Scope("c1"), NOW, NOW + HOUR))
     told = [found.downtime_of("c1", DB1, NOW + HOUR * each) is not None for each in (-1, 0, 1)]
     assert told == [False, True, False]
 
 
 def test_topology_carries_downtimes_maintenances_and_rules() -> None:
     maintenance = maintenance_item(Scope("c1"), NOW - HOUR, NOW + HOUR, ADA)
-    found = agreed(down(Scope(instance=DB1)), maintenance, rule_item(DB1, PromotionRule.MUST_NOT))
+    found = registry_of(down(Scope(instance=DB1)), maintenance, rule_item(DB1, PromotionRule.MUST_NOT))
     servers = {key: Instance(key, cluster_id="c1", promotion_rule=PromotionRule.PREFER) for key in (DB1, DB2)}
     seen = found.over(TopologySnapshot(instances=servers), NOW).instances
     assert seen[DB1].downtime == Downtime("ada", "disk swap", NOW + HOUR)
@@ -81,24 +76,24 @@ def test_topology_carries_downtimes_maintenances_and_rules() -> None:
 
 def test_nothing_agreed_on_leaves_a_topology_as_it_is() -> None:
     snapshot = TopologySnapshot(instances={DB1: Instance(DB1)})
-    assert Agreements().over(snapshot, NOW) is snapshot
+    assert Registry().over(snapshot, NOW) is snapshot
 
 
 def test_instance_has_its_tags_and_pools_by_name() -> None:
     pools = (pool_item("writers", [DB1]), pool_item("readers", [DB2, DB1]))
-    found = agreed(tag_item(DB1, "size", "big"), tag_item(DB1, "rack"), *pools)
+    found = registry_of(tag_item(DB1, "size", "big"), tag_item(DB1, "rack"), *pools)
     assert found.tags_of == {DB1: (Tag("rack"), Tag("size", "big"))}
     assert found.pools_of == {DB1: ("readers", "writers"), DB2: ("readers",)}
 
 
 def test_item_of_a_later_version_is_left_out() -> None:
     newer = pb.WatchRegistryResponse(changed=[pb.RegistryItem()])
-    assert Agreements().after(newer) == Agreements()
+    assert Registry().after(newer) == Registry()
 
 
 def test_new_stream_begins_without_the_items_of_the_one_before() -> None:
     off = pb.RegistryItem(setting=setting_item("recoveries", "off"))
-    known = Agreements().after(pb.WatchRegistryResponse(changed=[off], policy_revision=3), first=True)
+    known = Registry().after(pb.WatchRegistryResponse(changed=[off], policy_revision=3), first=True)
     assert known.recoveries_off is not None
     assert known.policy_revision == 3
     assert known.after(pb.WatchRegistryResponse()).recoveries_off is not None

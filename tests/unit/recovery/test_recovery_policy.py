@@ -15,11 +15,10 @@ from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.finding import BlockerKind, PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.recovery import Acknowledgement, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, StepKind
-from services.recovery.core.policy import DurabilityRule
 from services.recovery.messages.convert import blocked_to_proto
 from services.recovery.server import RecoveryServicer
-from services.shared.agreements.agreements import FLEET, Scope
-from services.shared.agreements.policy import LossRule, Mode
+from services.shared.registry.items import FLEET, Scope
+from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import PromotionRule
@@ -42,7 +41,7 @@ def policy(mode: Mode | None = None, scope: Scope = Scope(CLUSTER), **parts: Any
 @pytest.mark.parametrize("scope", [FLEET, Scope(CLUSTER), Scope(instance=P)], ids=str)
 async def test_no_server_is_changed_where_policy_does_not_say_act(mode: Mode, scope: Scope) -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(policy(mode, scope))
+        node.apply_registry(policy(mode, scope))
         node.find()
         await quiet(node)
         with pytest.raises(ObserveOnly) as refused:
@@ -58,7 +57,7 @@ async def test_no_server_is_changed_where_policy_does_not_say_act(mode: Mode, sc
 
 async def test_plan_says_which_of_its_steps_are_not_sent() -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(policy(Mode.OBSERVE, Scope(instance=key("b"))))
+        node.apply_registry(policy(Mode.OBSERVE, Scope(instance=key("b"))))
         plan = await node.app.requests.plan(P)
         told = {step.kind for step in plan.steps if "not sent: the mode is `observe`, from" in step.outcome}
         assert (
@@ -70,7 +69,7 @@ async def test_plan_says_which_of_its_steps_are_not_sent() -> None:
 
 async def test_policy_of_another_cluster_does_not_matter() -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(policy(Mode.OBSERVE, Scope("other")))
+        node.apply_registry(policy(Mode.OBSERVE, Scope("other")))
         node.find()
         assert (await node.closed()).state is RecoveryState.SUCCEEDED
 
@@ -78,7 +77,7 @@ async def test_policy_of_another_cluster_does_not_matter() -> None:
 async def test_former_primary_is_left_alone_where_policy_does_not_say_act() -> None:
     fleet = FakeFleet(primary(reading=READ), replica("a", read_only=False, channels=()))
     async with running(Node(fleet)) as node:
-        node.agree(policy(Mode.ADVISE))
+        node.apply_registry(policy(Mode.ADVISE))
         former = ReplacedPrimary(P, primary().server_uuid, 1)
         a = fleet.servers[key("a")]
         node.node_state.change_primaries(
@@ -86,17 +85,17 @@ async def test_former_primary_is_left_alone_where_policy_does_not_say_act() -> N
         )
         await quiet(node)
         assert node.executor.commands == []
-        node.agree(policy(Mode.ACT))
+        node.apply_registry(policy(Mode.ACT))
         await eventually(lambda: StepKind.FENCE in node.executor.commands, within=5)
 
 
-async def agreed_during(kind: StepKind, item: Message) -> tuple[Node, Recovery]:
+async def registered_during(kind: StepKind, item: Message) -> tuple[Node, Recovery]:
     """Let people agree on something while a step of a recovery is carried out."""
     async with running(Node(dead_primary())) as node:
         node.executor.hold_before = kind
         node.find()
         await eventually(lambda: node.executor.holding, within=5)
-        node.agree(item)
+        node.apply_registry(item)
         node.executor.go_on.set()
         return node, await node.closed()
 
@@ -106,7 +105,7 @@ OFF: Final = setting_item("recoveries", "off", ADA)
 
 @pytest.mark.parametrize("item", [policy(Mode.OBSERVE), OFF], ids=["observe", "off switch"])
 async def test_running_recovery_sends_nothing_more_once_it_may_not(item: Message) -> None:
-    node, ended = await agreed_during(StepKind.DRAIN, item)
+    node, ended = await registered_during(StepKind.DRAIN, item)
     assert StepKind.PROMOTE not in node.executor.commands
     assert ended.state is RecoveryState.FAILED
     promote = ended.last_step(StepKind.PROMOTE)
@@ -117,16 +116,16 @@ async def test_running_recovery_sends_nothing_more_once_it_may_not(item: Message
 
 
 async def test_off_switch_lets_a_promotion_that_happened_come_to_its_end_and_a_policy_does_not() -> None:
-    node, ended = await agreed_during(StepKind.PROMOTE, OFF)
+    node, ended = await registered_during(StepKind.PROMOTE, OFF)
     assert ended.state is RecoveryState.SUCCEEDED
-    node, ended = await agreed_during(StepKind.PROMOTE, policy(Mode.OBSERVE))
+    node, ended = await registered_during(StepKind.PROMOTE, policy(Mode.OBSERVE))
     assert StepKind.REPOINT not in node.executor.commands
     assert ended.state is RecoveryState.SUCCEEDED_WITH_LOSSES
 
 
 async def test_request_goes_on_although_automatic_recoveries_are_off() -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(OFF)
+        node.apply_registry(OFF)
         node.find()
         await quiet(node)
         assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.RECOVERIES_DISABLED]
@@ -150,7 +149,7 @@ NOBODY_THERE = [
 @pytest.mark.parametrize(("item", "reason"), NOBODY_THERE)
 async def test_best_replica_is_passed_over_when_people_say_so(item: Message, reason: str) -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(item)
+        node.apply_registry(item)
         planned = await node.app.requests.plan(P)
         node.find()
         ended = await node.closed()
@@ -161,7 +160,7 @@ async def test_best_replica_is_passed_over_when_people_say_so(item: Message, rea
 
 async def test_server_that_is_to_be_observed_is_not_even_frozen() -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(policy(Mode.OBSERVE, Scope(instance=key("a"))))
+        node.apply_registry(policy(Mode.OBSERVE, Scope(instance=key("a"))))
         node.find()
         ended = await node.closed()
         assert key("a") in ended.lost_replicas
@@ -173,7 +172,7 @@ async def test_server_that_is_to_be_observed_is_not_even_frozen() -> None:
 async def test_downtime_of_the_cluster_is_a_blocker_until_it_ends() -> None:
     async with running(Node(dead_primary())) as node:
         now = utc_now()
-        node.agree(downtime_item(Scope(CLUSTER), now - HOUR, now + timedelta(milliseconds=200), ADA))
+        node.apply_registry(downtime_item(Scope(CLUSTER), now - HOUR, now + timedelta(milliseconds=200), ADA))
         node.find()
         await quiet(node)
         (blocked,) = node.app.blocked("")
@@ -185,19 +184,19 @@ async def test_downtime_of_the_cluster_is_a_blocker_until_it_ends() -> None:
 
 async def test_loss_rule_of_the_cluster_steers_the_choice() -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(policy(loss_rule=LossRule.LOSSLESS))
+        node.apply_registry(policy(loss_rule=LossRule.LOSSLESS))
         node.find()
         await quiet(node)
         (blocked,) = node.app.blocked("")
         assert blocked.blocker is BlockerKind.NO_PROMOTION_CANDIDATE
         assert "durability is lossless" in blocked.reason
-        steering = node.app.node.authorization.planning(CLUSTER, automatic=True)
-        assert (steering.durability, steering.fence_required) == (DurabilityRule.LOSSLESS, False)
+        steering = node.app.node.policies.planning(CLUSTER, automatic=True)
+        assert (steering.loss_rule, steering.fence_required) == (LossRule.LOSSLESS, False)
 
 
 async def test_block_period_of_the_cluster_holds_instead_of_the_default() -> None:
     async with running(Node(dead_primary())) as node:
-        node.agree(policy(block_period=timedelta(microseconds=1)))
+        node.apply_registry(policy(block_period=timedelta(microseconds=1)))
         node.find()
         await node.closed()
         await quiet(node)
@@ -233,7 +232,7 @@ async def test_brake_lets_no_more_begin_at_once_than_the_fleet_may_have_and_ackn
     fleet.dead.update({P, q})
     second = replace(FINDING, instance=q, cluster_id=OTHER, cluster_alias="cart")
     async with running(Node(fleet)) as node:
-        node.agree(setting_item("brake.recoveries", "1", ADA))
+        node.apply_registry(setting_item("brake.recoveries", "1", ADA))
         node.node_state.change_findings((FINDING, second), (), first=False)
         node.app.consider()
         first = await node.closed()

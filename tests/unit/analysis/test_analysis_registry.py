@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from services.analysis.core.agreed import limits_under
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.model import AnalysisLimits
-from services.shared.agreements.agreements import FLEET, Agreements, Scope
-from services.shared.agreements.policy import Mode, WithoutObservers
+from services.analysis.core.registry import limits_under
+from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.registry.policy import Mode, WithoutObservers
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
 from tests.support.registry_items import downtime_item, maintenance_item, policy_item, rule_item, setting_item, written
@@ -24,15 +24,15 @@ ONE, CLUSTER = Scope(instance=PRIMARY), Scope("c1")
 OPS = written("ops", "a new disk")
 
 
-def downtimes(*scopes: Scope, begin: float = 0, end: float = 10) -> Agreements:
-    """Return agreements that leave scopes alone."""
-    return Agreements(downtimes={scope: downtime_item(scope, at(begin), at(end), OPS) for scope in scopes})
+def downtimes(*scopes: Scope, begin: float = 0, end: float = 10) -> Registry:
+    """Return registry that leave scopes alone."""
+    return Registry(downtimes={scope: downtime_item(scope, at(begin), at(end), OPS) for scope in scopes})
 
 
-def settings(**values: str) -> Agreements:
-    """Return agreements with settings of analysis."""
+def settings(**values: str) -> Registry:
+    """Return registry with settings of analysis."""
     named = {f"analysis.{name}": value for name, value in values.items()}
-    return Agreements(settings={name: setting_item(name, value) for name, value in named.items()})
+    return Registry(settings={name: setting_item(name, value) for name, value in named.items()})
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def skipped(analyst: Analyst) -> list[bool]:
 @pytest.mark.parametrize("scope", [ONE, CLUSTER])
 def test_a_downtime_marks_what_it_covers_until_it_ends(analyst: Analyst, scope: Scope) -> None:
     assert skipped(analyst) == [False]
-    analyst.take_agreements(downtimes(scope), at(3))
+    analyst.take_registry(downtimes(scope), at(3))
     assert skipped(analyst) == [True]
     assert analyst.next_tick() == at(10)
     analyst.tick(at(10))
@@ -59,7 +59,7 @@ def test_a_downtime_marks_what_it_covers_until_it_ends(analyst: Analyst, scope: 
 
 
 def test_a_downtime_that_begins_later_is_not_there_before(analyst: Analyst) -> None:
-    analyst.take_agreements(downtimes(ONE, begin=5), at(3))
+    analyst.take_registry(downtimes(ONE, begin=5), at(3))
     assert skipped(analyst) == [False]
     assert analyst.next_tick() == at(5)
     analyst.tick(at(5))
@@ -68,8 +68,8 @@ def test_a_downtime_that_begins_later_is_not_there_before(analyst: Analyst) -> N
 
 
 def test_a_downtime_that_is_ended_by_hand_is_over(analyst: Analyst) -> None:
-    analyst.take_agreements(downtimes(ONE), at(3))
-    analyst.take_agreements(Agreements(), at(4))
+    analyst.take_registry(downtimes(ONE), at(3))
+    analyst.take_registry(Registry(), at(4))
     assert skipped(analyst) == [False]
     assert analyst.next_tick() is None
 
@@ -78,15 +78,15 @@ def test_the_downtime_of_replicas_reaches_their_source() -> None:
     analyst = Analyst(AnalysisLimits())
     analyst.take(a_topology(a_primary(), a_replica(1, State.STOPPED), a_replica(2, State.STOPPED)), at(2))
     replicas = [Scope(instance=InstanceKey(f"db{number}", 3306)) for number in (1, 2)]
-    analyst.take_agreements(downtimes(replicas[0]), at(3))
+    analyst.take_registry(downtimes(replicas[0]), at(3))
     assert skipped(analyst) == [False]
-    analyst.take_agreements(downtimes(*replicas), at(4))
+    analyst.take_registry(downtimes(*replicas), at(4))
     assert skipped(analyst) == [True]
 
 
 @pytest.mark.parametrize("scope", [ONE, CLUSTER])
 def test_what_is_in_maintenance_is_not_told(analyst: Analyst, scope: Scope) -> None:
-    analyst.take_agreements(Agreements(maintenances={scope: maintenance_item(scope, at(0), at(10), OPS)}), at(3))
+    analyst.take_registry(Registry(maintenances={scope: maintenance_item(scope, at(0), at(10), OPS)}), at(3))
     assert analyst.findings() == ()
     analyst.tick(at(10))
     assert [finding.kind for finding in analyst.findings()] == [K.DEAD_PRIMARY]
@@ -97,7 +97,7 @@ def test_a_promotion_rule_reaches_the_advice(analyst: Analyst) -> None:
     healthy.take(a_topology(a_primary(), a_replica(1), a_replica(2)), at(2))
     assert healthy.notices(at(3)) == ()
     key = InstanceKey("db1", 3306)
-    healthy.take_agreements(Agreements(rules={key: rule_item(key, PromotionRule.MUST_NOT)}), at(3))
+    healthy.take_registry(Registry(rules={key: rule_item(key, PromotionRule.MUST_NOT)}), at(3))
     assert [each.kind for each in healthy.notices(at(3))] == [NoticeKind.REPLICA_UNFIT]
 
 
@@ -105,9 +105,9 @@ def test_settings_of_the_group_hold_at_once_and_give_way_again() -> None:
     analyst = Analyst(AnalysisLimits())
     analyst.take(a_topology(a_primary(read_only=True), a_replica(1), a_replica(2)), at(2))
     assert [finding.kind for finding in analyst.findings()] == [K.NO_PROBLEM]
-    analyst.take_agreements(settings(recover_non_writeable_primary="true"), at(3))
+    analyst.take_registry(settings(recover_non_writeable_primary="true"), at(3))
     assert [finding.kind for finding in analyst.findings()] == [K.READ_ONLY_PRIMARY]
-    analyst.take_agreements(Agreements(), at(4))
+    analyst.take_registry(Registry(), at(4))
     assert [finding.kind for finding in analyst.findings()] == [K.NO_PROBLEM]
 
 
@@ -153,11 +153,11 @@ def closed(analyst: Analyst) -> dict[str, str]:
 
 def test_explain_shows_the_gates_of_recovery_as_agreed_on(analyst: Analyst) -> None:
     assert set(closed(analyst)) == {"off_switch", "policy"}
-    analyst.take_agreements(Agreements(), at(3))
+    analyst.take_registry(Registry(), at(3))
     assert closed(analyst) == {}
     off = setting_item("recoveries", "off", written("eva", "network works"))
     quiet = policy_item(CLUSTER, Mode.ADVISE, by=written("kai"))
-    analyst.take_agreements(Agreements(settings={"recoveries": off}, policies={CLUSTER: quiet}), at(3))
+    analyst.take_registry(Registry(settings={"recoveries": off}, policies={CLUSTER: quiet}), at(3))
     told = closed(analyst)
     assert set(told) == {"off_switch", "policy"}
     assert "eva (network works)" in told["off_switch"]
@@ -166,5 +166,5 @@ def test_explain_shows_the_gates_of_recovery_as_agreed_on(analyst: Analyst) -> N
 
 def test_a_policy_that_asks_for_more_nodes_than_there_are_closes_the_gate(analyst: Analyst) -> None:
     two = policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)
-    analyst.take_agreements(Agreements(policies={FLEET: two}), at(3))
+    analyst.take_registry(Registry(policies={FLEET: two}), at(3))
     assert set(closed(analyst)) == {"observers"}

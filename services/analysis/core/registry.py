@@ -16,15 +16,15 @@ from typing import Any, Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.analysis.core.model import AnalysisLimits
-from services.shared.agreements.agreements import Agreements, Scope, begin_of, end_of
-from services.shared.agreements.policy import ANALYSIS, KNOWN
+from services.shared.registry.items import Registry, Scope, begin_of, end_of
+from services.shared.registry.policy import ANALYSIS, KNOWN
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 Spans = Mapping[Scope, pb.Downtime] | Mapping[Scope, pb.Maintenance]
 
 
-class Agreed:
+class RegistryView:
     """The newest registry entries, applied to the instances that discovery reports.
 
     Attributes:
@@ -32,21 +32,19 @@ class Agreed:
     """
 
     def __init__(self) -> None:
-        self.agreements = Agreements()
+        self.registry = Registry()
         self.known = False
         self._moments: list[tuple[datetime, Scope]] = []
 
-    def take(self, agreements: Agreements, now: datetime) -> set[Scope]:
+    def take(self, registry: Registry, now: datetime) -> set[Scope]:
         """Replace the registry entries; return the scopes whose downtimes or maintenances changed."""
-        before, self.agreements, self.known = self.agreements, agreements, True
-        spans: tuple[Spans, ...] = (agreements.downtimes, agreements.maintenances)
+        before, self.registry, self.known = self.registry, registry, True
+        spans: tuple[Spans, ...] = (registry.downtimes, registry.maintenances)
         self._moments = sorted(
             ((moment, scope) for span in spans for scope, each in span.items() for moment in _ahead(each, now)),
             key=lambda moment: moment[0],
         )
-        return _differing(before.downtimes, agreements.downtimes) | _differing(
-            before.maintenances, agreements.maintenances
-        )
+        return _differing(before.downtimes, registry.downtimes) | _differing(before.maintenances, registry.maintenances)
 
     def due(self, now: datetime) -> set[Scope]:
         """Return the scopes in which a downtime or maintenance has begun or ended since the last call."""
@@ -60,10 +58,10 @@ class Agreed:
 
     def on(self, instance: Instance, now: datetime) -> Instance:
         """Return the instance with its downtime, maintenance and other registry entries filled in."""
-        agreements = self.agreements
-        if not (agreements.downtimes or agreements.maintenances or agreements.rules):
+        registry = self.registry
+        if not (registry.downtimes or registry.maintenances or registry.rules):
             return instance
-        return agreements.on(instance, now)
+        return registry.on(instance, now)
 
 
 def _ahead(span: pb.Downtime | pb.Maintenance, now: datetime) -> list[datetime]:

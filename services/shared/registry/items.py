@@ -61,11 +61,11 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "policy": ("policies", Scope.of),
     "setting": ("settings", lambda setting: setting.name),
 }
-"""Attribute of `Agreements` and key there, by field of `RegistryItem`."""
+"""Attribute of `Registry` and key there, by field of `RegistryItem`."""
 
 
 @dataclass(frozen=True)
-class Agreements:
+class Registry:
     """The items of the registry, by key. The messages are shared: do not change them.
 
     Attributes:
@@ -82,14 +82,14 @@ class Agreements:
     settings: Mapping[str, pb.Setting] = field(default_factory=dict)
     policy_revision: int = 0
 
-    def after(self, message: pb.WatchRegistryResponse, *, first: bool = False) -> Agreements:
+    def after(self, message: pb.WatchRegistryResponse, *, first: bool = False) -> Registry:
         """Return the items after a message of `WatchRegistry`.
 
         Args:
             message: A message of the stream; a long snapshot comes in several, of which the last one is `complete`.
             first: The message is the first one of its stream: earlier items are discarded.
         """
-        before = Agreements() if first else self
+        before = Registry() if first else self
         tables: dict[str, dict[Any, Any]] = {}
         for item, stays in (*((each, False) for each in message.removed), *((each, True) for each in message.changed)):
             kind = item.WhichOneof("item")
@@ -102,7 +102,7 @@ class Agreements:
                 table[key_of(value)] = value
         return replace(before, policy_revision=message.policy_revision, **tables)
 
-    def scopes_changed_since(self, before: Agreements) -> set[Scope]:
+    def scopes_changed_since(self, before: Registry) -> set[Scope]:
         """Return the scopes of all items that have changed, except policies and settings."""
         spans = _changed(before.downtimes, self.downtimes) | _changed(before.maintenances, self.maintenances)
         instances = _changed(before.rules, self.rules) | {key for key, _ in _changed(before.tags, self.tags)}

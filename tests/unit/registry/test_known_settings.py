@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.agreements.policy import KNOWN, objection_to
+from services.shared.registry.policy import KNOWN, objection_to
 
 
 @pytest.mark.parametrize(

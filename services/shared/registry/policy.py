@@ -26,7 +26,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.shared.agreements.agreements import Scope, author, scopes_of
+from services.shared.registry.items import Scope, author, scopes_of
 from services.shared.runtime.values import parse_duration
 from services.shared.topology.key import InstanceKey
 

@@ -22,8 +22,8 @@ from services.recovery.node_state import NodeState
 from services.recovery.wire.consensus_client import ConsensusClient
 from services.recovery.wire.feeds import Feeds
 from services.recovery.wire.lease_holder import LeaseHolder
-from services.shared.agreements.agreements import Scope
-from services.shared.agreements.policy import LossRule, Mode
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import boot_id, boottime_ns
 from tests.support.consensus_group import MemberProcess, consensus_group, new_id
 from tests.support.eventually import eventually

@@ -22,11 +22,18 @@ from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
-from services.recovery.core.policy import DEFAULT_POLICY, DurabilityRule, PlanningPolicy
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node_state import NodeState
 from services.recovery.ports import Consensus
-from services.shared.agreements.agreements import Agreements, Scope, author, holds_at
-from services.shared.agreements.policy import MODES, Defaults, EffectivePolicy, Mode, PolicyPart, effective_policy
+from services.shared.registry.items import Registry, Scope, author, holds_at
+from services.shared.registry.policy import (
+    MODES,
+    Defaults,
+    EffectivePolicy,
+    Mode,
+    PolicyPart,
+    effective_policy,
+)
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -43,12 +50,12 @@ class _Seen:
     """A topology with its registry data, and how long it is valid."""
 
     snapshot: TopologySnapshot
-    agreed: Agreements
+    registry: Registry
     until: datetime | None
     result: TopologySnapshot
 
 
-class Authorization:
+class Policies:
     """Returns the effective policies from what this node knows."""
 
     def __init__(self, node_state: NodeState, defaults: Defaults, planning: PlanningPolicy = DEFAULT_POLICY) -> None:
@@ -56,34 +63,34 @@ class Authorization:
         self._defaults = defaults
         self._planning = planning
         self._seen: _Seen | None = None
-        self._policies: dict[tuple[str, InstanceKey | None], EffectivePolicy] = {}
-        self._policies_of: Agreements | None = None
+        self._cache: dict[tuple[str, InstanceKey | None], EffectivePolicy] = {}
+        self._cache_of: Registry | None = None
 
     def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> EffectivePolicy:
         """Return the policy of a cluster, or of an instance of it; without both, of all clusters."""
-        agreed, scope = self._node_state.agreed, (cluster_id, instance)
-        if agreed is not self._policies_of:
-            self._policies, self._policies_of = {}, agreed
-        if scope not in self._policies:
-            self._policies[scope] = effective_policy(agreed.policies, self._defaults, cluster_id, instance)
-        return self._policies[scope]
+        registry, scope = self._node_state.registry, (cluster_id, instance)
+        if registry is not self._cache_of:
+            self._cache, self._cache_of = {}, registry
+        if scope not in self._cache:
+            self._cache[scope] = effective_policy(registry.policies, self._defaults, cluster_id, instance)
+        return self._cache[scope]
 
     def policy_with(self, said: pb.Policy, cluster_id: str, instance: InstanceKey | None) -> EffectivePolicy:
         """Return the policy of a cluster or an instance, including one that was just set."""
-        policies = {**self._node_state.agreed.policies, Scope.of(said): said}
+        policies = {**self._node_state.registry.policies, Scope.of(said): said}
         return effective_policy(policies, self._defaults, cluster_id, instance)
 
     @property
     def brake(self) -> Brake:
-        return brake_of(self._node_state.agreed.settings, len(self._node_state.primaries))
+        return brake_of(self._node_state.registry.settings, len(self._node_state.primaries))
 
     def topology(self) -> TopologySnapshot:
         """Return the topology as discovery sees it, with the registry data of its instances."""
-        now, snapshot, agreed, seen = utc_now(), self._node_state.snapshot, self._node_state.agreed, self._seen
-        if seen is None or seen.agreed is not agreed or (seen.until is not None and now >= seen.until):
-            seen = self._seen = _Seen(snapshot, agreed, agreed.next_change(now), agreed.over(snapshot, now))
+        now, snapshot, registry, seen = utc_now(), self._node_state.snapshot, self._node_state.registry, self._seen
+        if seen is None or seen.registry is not registry or (seen.until is not None and now >= seen.until):
+            seen = self._seen = _Seen(snapshot, registry, registry.next_change(now), registry.over(snapshot, now))
         elif seen.snapshot is not snapshot:
-            result = agreed.over(snapshot, now, (seen.snapshot, seen.result))
+            result = registry.over(snapshot, now, (seen.snapshot, seen.result))
             seen = self._seen = replace(seen, snapshot=snapshot, result=result)
         return seen.result
 
@@ -110,7 +117,7 @@ class Authorization:
         mode = self._mode(cluster_id, instance.key)
         if mode.value is not Mode.ACT:
             return f"the mode is `{mode.value.value}`, from {mode.source}"
-        switch = self._node_state.agreed.recoveries_off
+        switch = self._node_state.registry.recoveries_off
         if automatic and switch is not None and step.kind not in _FINISHING:
             return f"automatic recoveries are disabled by {author(switch.written)}"
         return ""
@@ -132,15 +139,15 @@ class Authorization:
         return self.policy(cluster_id, instance).mode
 
     def _hands_off(self, *, automatic: bool) -> Mapping[InstanceKey, str]:
-        agreed, now = self._node_state.agreed, utc_now()
+        registry, now = self._node_state.registry, utc_now()
         off = {
             scope.instance: f"policy of {scope} is `{mode.value}`, set by {author(policy.written)}"
-            for scope, policy in agreed.policies.items()
+            for scope, policy in registry.policies.items()
             if scope.instance is not None and (mode := MODES.get(policy.mode)) not in (None, Mode.ACT)
         }
         working = {
             scope.instance: f"it is in maintenance by {author(each.written)}"
-            for scope, each in agreed.maintenances.items()
+            for scope, each in registry.maintenances.items()
             if scope.instance is not None and automatic and holds_at(each, now)
         }
         return {**working, **off}
@@ -152,7 +159,7 @@ def under_policy(
     """Return the planning policy combined with another policy; pure."""
     return replace(
         planning,
-        durability=DurabilityRule(policy.loss_rule.value.value),
+        loss_rule=policy.loss_rule.value,
         max_lost_transactions=policy.max_lost_transactions.value,
         fence_required=policy.fence_required.value,
         hands_off=hands_off,
@@ -177,9 +184,9 @@ class EffectiveState:
 class OperatorActions:
     """Stores decisions, and returns the effective ones."""
 
-    def __init__(self, node_state: NodeState, authorization: Authorization, consensus: Consensus) -> None:
+    def __init__(self, node_state: NodeState, policies: Policies, consensus: Consensus) -> None:
         self._node_state = node_state
-        self._authorization = authorization
+        self._policies = policies
         self._consensus = consensus
 
     async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
@@ -200,15 +207,15 @@ class OperatorActions:
             wanted.cluster_id = self._node_state.cluster_of(policy.cluster_id)
         scope = Scope.of(wanted)
         kept = await self._consensus.set_policy(request_id or str(uuid.uuid4()), wanted, expire_after)
-        return kept, self._authorization.policy_with(kept, self._cluster_of(scope), scope.instance)
+        return kept, self._policies.policy_with(kept, self._cluster_of(scope), scope.instance)
 
     def standing(self, cluster: str, instance: InstanceKey | None) -> EffectiveState:
         """Return the effective settings of a cluster (ID or exact alias) or an instance, else global ones."""
         scope = Scope(self._node_state.cluster_of(cluster), instance)
-        brake = self._authorization.brake
+        brake = self._policies.brake
         return EffectiveState(
-            self._authorization.policy(self._cluster_of(scope), instance),
-            self._node_state.agreed.recoveries_off,
+            self._policies.policy(self._cluster_of(scope), instance),
+            self._node_state.registry.recoveries_off,
             brake,
             brake.until(self._node_state.records.values(), utc_now()),
         )

@@ -8,8 +8,8 @@ from typing import Any, Final
 import pytest
 from primacy.consensus.v1 import registry_pb2
 
-from services.shared.agreements.agreements import FLEET, Scope
-from services.shared.agreements.policy import Defaults, LossRule, Mode, effective_policy
+from services.shared.registry.items import FLEET, Scope
+from services.shared.registry.policy import Defaults, LossRule, Mode, effective_policy
 from services.shared.topology.key import InstanceKey
 from tests.support.registry_items import policy_item, written
 
