@@ -40,7 +40,7 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.outages import LostCenter
 from services.analysis.core.replica import InstanceType, ReplicaCounts
-from services.shared.registry.policy import Observer, ObserverStanding
+from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.runtime.mapping import duration_from_proto, duration_to_proto, enum_mapping, mapping, time_to_proto
 from services.shared.topology.convert import (
     instance_to_proto,

@@ -30,11 +30,13 @@ from typing import Any, Final
 
 from google.protobuf import duration_pb2
 from primacy.analysis.v1 import analysis_pb2 as pb
+from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.description import way_out
 from services.analysis.core.kinds import FindingKind, Notice
 from services.analysis.core.model import AnalysisLimits, Finding, InstanceMemory
+from services.analysis.core.registry import limits_with_policy
 from services.analysis.core.view import with_clusters
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.mapping import duration_from_proto, time_from_proto
@@ -43,6 +45,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import DEFAULT_PORT, InstanceKey
 from services.shared.topology.offline_file import (
     MEMORY,
+    POLICY,
     SETTINGS,
     complete_readings,
     problem_of,
@@ -76,11 +79,13 @@ def read_case(text: str, now: datetime) -> Case:
     file = read_offline_file(text)
     settings = file.more.get(SETTINGS, pb.AnalysisSettings())
     memory = file.more.get(MEMORY, pb.AnalysisMemory())
+    policy = file.more.get(POLICY, registry_pb2.Policy())
+    assert isinstance(policy, registry_pb2.Policy)
     assert isinstance(settings, pb.AnalysisSettings)
     assert isinstance(memory, pb.AnalysisMemory)
     taken = taken_time(file.snapshot) or now
     snapshot = _complete(file, _window(settings), taken)
-    return Case(snapshot, _limits(settings, file), tuple(_memories(memory, file)), taken)
+    return Case(snapshot, limits_with_policy(_limits(settings, file), policy), tuple(_memories(memory, file)), taken)
 
 
 def _limits(settings: pb.AnalysisSettings, file: SnapshotFile) -> AnalysisLimits:
@@ -97,7 +102,7 @@ def _limits(settings: pb.AnalysisSettings, file: SnapshotFile) -> AnalysisLimits
         lag=_duration(settings, "reasonable_replication_lag", AnalysisLimits().lag),
         locked_semi_sync=duration_from_proto(locked) if settings.HasField("reasonable_locked_semi_sync") else None,
         enforce_exact_semi_sync_replicas=settings.enforce_exact_semi_sync_replicas,
-        recover_non_writeable_primary=settings.recover_non_writeable_primary,
+        recover_read_only_primary=settings.recover_read_only_primary,
         reduce=settings.reduce_analysis_count if settings.HasField("reduce_analysis_count") else True,
         ignored_hosts=tuple(settings.recovery_ignore_hostname_filters),
     )

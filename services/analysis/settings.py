@@ -52,10 +52,6 @@ class AnalysisSettings(ServiceSettings):
     reasonable_locked_semi_sync: Duration | None = None
     """How long the binary log position of a primary that waits for semi-synchronous replicas must be unchanged before
     the primary counts as locked. Unset or zero: `reasonable_replication_lag`."""
-    enforce_exact_semi_sync_replicas: bool = False
-    """Report a primary that has more semi-synchronous replicas than its commits wait for."""
-    recover_non_writeable_primary: bool = False
-    """Report a read-only primary, which can then be recovered."""
     reduce_analysis_count: bool = True
     """Do not analyse healthy instances without replicas."""
     recovery_ignore_hostname_filters: tuple[Pattern, ...] = ()
@@ -66,8 +62,6 @@ class AnalysisSettings(ServiceSettings):
         return AnalysisLimits(
             lag=self.reasonable_replication_lag,
             locked_semi_sync=self.reasonable_locked_semi_sync,
-            enforce_exact_semi_sync_replicas=self.enforce_exact_semi_sync_replicas,
-            recover_non_writeable_primary=self.recover_non_writeable_primary,
             reduce=self.reduce_analysis_count,
             ignored_hosts=self.recovery_ignore_hostname_filters,
         )

@@ -21,7 +21,7 @@ from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.notifications import Notification, Target, current_events, example, parse_targets
 from services.recovery.core.plan.planning import kind_if_dead, plan
-from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
@@ -31,7 +31,6 @@ from services.recovery.messages.convert_requests import replaced_policy
 from services.recovery.node import RecoveryNode
 from services.recovery.node_state import NodeState
 from services.recovery.notifier import Notifier
-from services.recovery.offline import read_policy
 from services.recovery.policy import Policies
 from services.recovery.ports import SideEffectHandler, SideEffectHandlers
 from services.recovery.protection import ProtectionWatch
@@ -64,7 +63,6 @@ from services.recovery.wire.downtimes import LostDowntimes
 from services.recovery.wire.feeds import Feeds
 from services.recovery.wire.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.wire.people import Alarms, AuditedMessages
-from services.shared.registry.policy import Defaults
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.forwarding import ForwardInterceptor
@@ -165,23 +163,11 @@ def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeS
     return Stores(node_state, publishers)
 
 
-def defaults_of(settings: RecoverySettings, planning: PlanningPolicy) -> Defaults:
-    """Return the policy that applies unless the registry has another one."""
-    return Defaults(
-        settings.policy,
-        settings.block_period,
-        planning.loss_rule,
-        planning.max_lost_transactions,
-        planning.fence_required,
-    )
-
-
 @dataclass(frozen=True, slots=True)
 class Inputs:
     """The contents of the files named in the settings."""
 
     reach: ExecutorSettings
-    planning: PlanningPolicy
     access: StoreAccess
     hooks: Hooks
     targets: tuple[Target, ...]
@@ -191,7 +177,6 @@ class Inputs:
         """Read the files; raises the same errors as `said`."""
         return cls(
             executor_settings(settings),
-            said(settings.planning_policy_file, DEFAULT_POLICY, read_policy),
             store_access(settings),
             said(settings.hooks_file, NO_HOOKS, read_hooks),
             said(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
@@ -203,6 +188,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
     forwarding = ForwardInterceptor(carrying(partial(open_channel, settings=settings)), FORWARD_WITHIN_S)
     services = [SERVICE_NAME, TOPOLOGY_SERVICE_NAME, NOTIFICATION_SERVICE_NAME]
     node_state = NodeState()
+    policies = Policies(node_state, PlanningPolicy(mode=settings.policy))
     telemetry = Telemetry(settings, "recovery")
     server = GrpcServer(
         settings,
@@ -248,7 +234,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         lost = LostDowntimes(
             consensus,
             node_state,
-            inputs.planning.lost_downtime,
+            lambda cluster_id: policies.policy(cluster_id).lost_downtime,
             lambda: holder.live and node_state.leadership.local,
         )
         by_kind: dict[StepKind, SideEffectHandler] = {
@@ -265,7 +251,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         node = RecoveryNode(
             settings.node,
             node_state,
-            Policies(node_state, defaults_of(settings, inputs.planning), inputs.planning),
+            policies,
             holder,
             consensus,
             executor,

@@ -222,7 +222,7 @@ class RecoveryApp:
     async def _recover(self, finding: Finding) -> None:
         recovery = recovery_of_finding(self.node, finding, self._passed_gates(finding))
         # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
-        period = self._policies.policy(finding.cluster_id).block_period.value
+        period = self._policies.policy(finding.cluster_id).block_period
         promoting = promotes(finding, self._gate_context(finding))
         await self._recoveries.run(recovery, period if promoting else NO_BLOCK)
 

@@ -89,7 +89,7 @@ class Blockers:
         seen = self._gate_context(finding)
         blocked = first_blocker(finding, seen)
         if blocked is not None:
-            advised = blocked.blocker is BlockerKind.POLICY and seen.policy.mode.value is Mode.ADVISE
+            advised = blocked.blocker is BlockerKind.POLICY and seen.policy.mode is Mode.ADVISE
             return (
                 replace(blocked, reason=f"{blocked.reason}; {self._advice(finding, seen.now)}") if advised else blocked
             )
@@ -97,7 +97,7 @@ class Blockers:
         if planned.chosen is not None:
             return None
         if planned.refusal is PlanRefusal.NOT_ENABLED:
-            unblocks = "change the named setting of the planning policy, or recover by hand"
+            unblocks = "enable it with `primacy policy set`, or recover by hand"
             return blocked_by(finding, Closed(BlockerKind.POLICY, planned.refusal_reason, unblocks))
         unblocks = "repair or add a replica, or change the policy; `primacy plan` shows why each replica is refused"
         return blocked_by(finding, Closed(BlockerKind.NO_PROMOTION_CANDIDATE, planned.refusal_reason, unblocks))

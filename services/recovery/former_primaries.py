@@ -112,7 +112,7 @@ class FormerPrimaries:
         """Return whether a read-only primary may be made writable, if it started read-only."""
         topology = self._policies.topology()
         instance = topology.instances[primary.endpoint]
-        if not self._policies.planning(primary.cluster_id, automatic=True).reopen_restarted_primary:
+        if not self._policies.policy(primary.cluster_id).reopen_restarted_primary:
             return False
         if not instance.reading.last_check_valid or self._is_left_alone(primary, instance):
             return False
@@ -160,7 +160,7 @@ class FormerPrimaries:
         return not too_soon and not self._is_left_alone(primary, instance)
 
     def _is_left_alone(self, primary: PublishedPrimary, instance: Instance) -> bool:
-        mode = self._policies.policy(primary.cluster_id, instance.key).mode.value
+        mode = self._policies.policy(primary.cluster_id, instance.key).mode
         known = self._policies.topology().instances.get(instance.key, instance)  # With its registry data.
         downtimed = known.downtime is not None and not in_our_downtime(known)
         forbidden = self._recoveries.forbids(primary.cluster_id, instance.key) is not None
@@ -179,18 +179,18 @@ class FormerPrimaries:
         which ends its sessions.
         """
         policy = self._policies.policy(primary.cluster_id, instance.key)
-        if not self._policies.planning(primary.cluster_id, automatic=True).rejoin_automatically:
+        if not policy.rejoin_automatically:
             return False
         tried = (
             each.close_time for each in self._state.records.values()
             if each.recovery.kind is RecoveryKind.REJOIN and each.recovery.failed == instance.key
         )  # fmt: skip
         last = max((time for time in tried if time is not None), default=None)
-        alone = instance.downtime is not None or instance.maintenance is not None or policy.mode.value is not Mode.ACT
+        alone = instance.downtime is not None or instance.maintenance is not None or policy.mode is not Mode.ACT
         allowed = self._recoveries.forbids(primary.cluster_id, instance.key) is None
         if alone or not allowed or last is None:
             return allowed and not alone
-        return utc_now() > last + policy.block_period.value and self._would_rejoin(primary, instance)
+        return utc_now() > last + policy.block_period and self._would_rejoin(primary, instance)
 
     def _would_rejoin(self, primary: PublishedPrimary, instance: Instance) -> bool:
         """Return whether another attempt to rejoin would get a valid plan, as far as is known."""

@@ -5,7 +5,7 @@
 Prints the plan that the recovery service would make of this topology as one JSON object, a
 `primacy.recovery.v1.FailoverPlan`: `chosen`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
 protobuf JSON of a `TopologySnapshot`, as `primacy topology --output json` writes it; `-` is standard input. Beside the
-snapshot's own fields it may have `policy`, a `primacy.recovery.v1.PlanningPolicy`, and those that `primacy analyze`
+snapshot's own fields it may have `policy`, a `primacy.consensus.v1.Policy`, and those that `primacy analyze`
 reads. Files written by discovery are complete for every reachable instance. In handwritten files, omitted values have
 these defaults:
 
@@ -33,14 +33,15 @@ from functools import partial
 from typing import Final, TypeVar
 
 from google.protobuf import json_format
-from primacy.recovery.v1 import recovery_pb2 as pb
+from primacy.consensus.v1 import registry_pb2
 
 from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.planning import kind_if_dead, plan
 from services.recovery.core.plan.situation import Situation
-from services.recovery.core.policy import PlanningPolicy, contradictions
-from services.recovery.messages.convert import plan_to_proto, policy_from_proto
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.messages.convert import plan_to_proto
+from services.shared.registry.policy import LossRule, invalid_fields, values_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -55,7 +56,7 @@ from services.shared.topology.offline_file import (
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.snapshot_file import SnapshotFile, SnapshotFileError, read_message
+from services.shared.topology.snapshot_file import SnapshotFile, SnapshotFileError
 
 _Value = TypeVar("_Value")
 
@@ -127,28 +128,16 @@ def read_case(text: str, failed: InstanceKey, *, healthy: bool = False) -> Situa
         SnapshotFileError: The file is not valid, or its policy contradicts itself.
     """
     file = read_offline_file(text)
-    message = file.more.get(POLICY, pb.PlanningPolicy())
-    assert isinstance(message, pb.PlanningPolicy)
-    policy = policy_from_proto(message)
-    for field, problem in contradictions(policy):
+    message = file.more.get(POLICY, registry_pb2.Policy())
+    assert isinstance(message, registry_pb2.Policy)
+    policy = PlanningPolicy(**values_of(message))
+    for field, problem in invalid_fields(message):
         raise file.error((POLICY, field), problem)
+    if policy.max_lost_transactions is not None and policy.loss_rule is not LossRule.BOUNDED:
+        raise file.error((POLICY, "max_lost_transactions"), "belongs to the loss rule `bounded`")
     taken = taken_time(file.snapshot) or datetime.fromtimestamp(0, UTC)
     snapshot = with_omitted(file, complete_readings(file, _WINDOW, taken), None if healthy else failed, taken)
     return Situation(snapshot, failed, taken, policy)
-
-
-def read_policy(text: str) -> PlanningPolicy:
-    """Return the policy in a file that has only a policy.
-
-    Raises:
-        SnapshotFileError: The file is not valid, or the policy contradicts itself.
-    """
-    file = read_message(text, pb.PlanningPolicy)
-    assert isinstance(file.message, pb.PlanningPolicy)
-    policy = policy_from_proto(file.message)
-    for field, problem in contradictions(policy):
-        raise file.error((field,), problem)
-    return policy
 
 
 EXIT_REFUSED: Final = 1

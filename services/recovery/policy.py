@@ -1,4 +1,4 @@
-"""Decides what recovery may change: the policies in the registry, limited by the settings of this node.
+"""Decides what recovery may change: the policies in the registry, limited by the mode of this node.
 
 It is checked three times: by the gates before a recovery starts, when a new primary is chosen, and before each step
 that changes a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested.
@@ -27,12 +27,10 @@ from services.recovery.node_state import NodeState
 from services.recovery.ports import Consensus
 from services.shared.registry.items import Registry, Scope, author, holds_at
 from services.shared.registry.policy import (
-    MODES,
-    Defaults,
-    EffectivePolicy,
     Mode,
-    PolicyPart,
+    Policy,
     effective_policy,
+    values_of,
 )
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
@@ -46,7 +44,7 @@ _FINISHING: Final = frozenset({StepKind.REPOINT, StepKind.RESTORE})
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
+class _CachedTopology:
     """A topology with its registry data, and how long it is valid."""
 
     snapshot: TopologySnapshot
@@ -58,15 +56,15 @@ class _Seen:
 class Policies:
     """Returns the effective policies from what this node knows."""
 
-    def __init__(self, node_state: NodeState, defaults: Defaults, planning: PlanningPolicy = DEFAULT_POLICY) -> None:
+    def __init__(self, node_state: NodeState, defaults: PlanningPolicy = DEFAULT_POLICY) -> None:
+        """Use `defaults` where no policy sets a field; no policy can exceed their mode."""
         self._node_state = node_state
         self._defaults = defaults
-        self._planning = planning
-        self._seen: _Seen | None = None
-        self._cache: dict[tuple[str, InstanceKey | None], EffectivePolicy] = {}
+        self._topology: _CachedTopology | None = None
+        self._cache: dict[tuple[str, InstanceKey | None], PlanningPolicy] = {}
         self._cache_of: Registry | None = None
 
-    def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> EffectivePolicy:
+    def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> PlanningPolicy:
         """Return the policy of a cluster, or of an instance of it; without both, of all clusters."""
         registry, scope = self._node_state.registry, (cluster_id, instance)
         if registry is not self._cache_of:
@@ -75,9 +73,9 @@ class Policies:
             self._cache[scope] = effective_policy(registry.policies, self._defaults, cluster_id, instance)
         return self._cache[scope]
 
-    def policy_with(self, said: pb.Policy, cluster_id: str, instance: InstanceKey | None) -> EffectivePolicy:
+    def policy_with(self, stored: pb.Policy, cluster_id: str, instance: InstanceKey | None) -> Policy:
         """Return the policy of a cluster or an instance, including one that was just set."""
-        policies = {**self._node_state.registry.policies, Scope.of(said): said}
+        policies = {**self._node_state.registry.policies, Scope.of(stored): stored}
         return effective_policy(policies, self._defaults, cluster_id, instance)
 
     @property
@@ -86,25 +84,32 @@ class Policies:
 
     def topology(self) -> TopologySnapshot:
         """Return the topology as discovery sees it, with the registry data of its instances."""
-        now, snapshot, registry, seen = utc_now(), self._node_state.snapshot, self._node_state.registry, self._seen
-        if seen is None or seen.registry is not registry or (seen.until is not None and now >= seen.until):
-            seen = self._seen = _Seen(snapshot, registry, registry.next_change(now), registry.over(snapshot, now))
-        elif seen.snapshot is not snapshot:
-            result = registry.over(snapshot, now, (seen.snapshot, seen.result))
-            seen = self._seen = replace(seen, snapshot=snapshot, result=result)
-        return seen.result
+        now, snapshot, registry, cached = (
+            utc_now(),
+            self._node_state.snapshot,
+            self._node_state.registry,
+            self._topology,
+        )
+        if cached is None or cached.registry is not registry or (cached.until is not None and now >= cached.until):
+            cached = self._topology = _CachedTopology(
+                snapshot, registry, registry.next_change(now), registry.over(snapshot, now)
+            )
+        elif cached.snapshot is not snapshot:
+            result = registry.over(snapshot, now, (cached.snapshot, cached.result))
+            cached = self._topology = replace(cached, snapshot=snapshot, result=result)
+        return cached.result
 
     def planning(self, cluster_id: str, *, automatic: bool) -> PlanningPolicy:
-        return under_policy(self._planning, self.policy(cluster_id), self._hands_off(automatic=automatic))
+        return replace(self.policy(cluster_id), hands_off=self._hands_off(automatic=automatic))
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:
         """Raise an error unless servers in this scope may be changed."""
-        mode = self.policy(cluster_id, instance).mode
-        if mode.value is not Mode.ACT:
-            raise ObserveOnly(mode.value.value, mode.source, remedy_of(mode.scope))
+        policy = self.policy(cluster_id, instance)
+        if policy.mode is not Mode.ACT:
+            raise ObserveOnly(policy.mode.value, policy.source_of("mode"), remedy_of(policy.scope_of("mode")))
 
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
-        return self._mode(cluster_id, instance).value is Mode.ACT
+        return self.policy(cluster_id, instance).mode is Mode.ACT
 
     def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:
         """Return why a step may not run now; empty if it may.
@@ -114,9 +119,9 @@ class Policies:
         """
         if step.kind in HARMLESS or instance is None:
             return ""
-        mode = self._mode(cluster_id, instance.key)
-        if mode.value is not Mode.ACT:
-            return f"the mode is `{mode.value.value}`, from {mode.source}"
+        policy = self.policy(cluster_id, instance.key)
+        if policy.mode is not Mode.ACT:
+            return f"the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
         switch = self._node_state.registry.recoveries_off
         if automatic and switch is not None and step.kind not in _FINISHING:
             return f"automatic recoveries are disabled by {author(switch.written)}"
@@ -124,46 +129,30 @@ class Policies:
 
     def refused_in(self, planned: FailoverPlan) -> FailoverPlan:
         """Return a plan that marks the steps whose statements policy forbids."""
-        return replace(planned, steps=tuple(self._told(step, planned.cluster_id) for step in planned.steps))
+        return replace(planned, steps=tuple(self._marked(step, planned.cluster_id) for step in planned.steps))
 
-    def _told(self, step: Step, cluster_id: str) -> Step:
+    def _marked(self, step: Step, cluster_id: str) -> Step:
         if step.instance is None or not step.statements:
             return step
-        mode = self._mode(cluster_id, step.instance)
-        if mode.value is Mode.ACT or mode.scope is None or mode.scope.instance is None:
+        policy = self.policy(cluster_id, step.instance)
+        if policy.mode is Mode.ACT or policy.scope_of("mode") != Scope(instance=step.instance):
             return step
-        refused = f"not sent: the mode is `{mode.value.value}`, from {mode.source}"
+        refused = f"not sent: the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
         return replace(step, outcome="; ".join(filter(None, (step.outcome, refused))))
-
-    def _mode(self, cluster_id: str, instance: InstanceKey) -> PolicyPart[Mode]:
-        return self.policy(cluster_id, instance).mode
 
     def _hands_off(self, *, automatic: bool) -> Mapping[InstanceKey, str]:
         registry, now = self._node_state.registry, utc_now()
-        off = {
+        by_policy = {
             scope.instance: f"policy of {scope} is `{mode.value}`, set by {author(policy.written)}"
             for scope, policy in registry.policies.items()
-            if scope.instance is not None and (mode := MODES.get(policy.mode)) not in (None, Mode.ACT)
+            if scope.instance is not None and (mode := values_of(policy).get("mode", Mode.ACT)) is not Mode.ACT
         }
-        working = {
-            scope.instance: f"it is in maintenance by {author(each.written)}"
-            for scope, each in registry.maintenances.items()
-            if scope.instance is not None and automatic and holds_at(each, now)
+        in_maintenance = {
+            scope.instance: f"it is in maintenance by {author(maintenance.written)}"
+            for scope, maintenance in registry.maintenances.items()
+            if scope.instance is not None and automatic and holds_at(maintenance, now)
         }
-        return {**working, **off}
-
-
-def under_policy(
-    planning: PlanningPolicy, policy: EffectivePolicy, hands_off: Mapping[InstanceKey, str]
-) -> PlanningPolicy:
-    """Return the planning policy combined with another policy; pure."""
-    return replace(
-        planning,
-        loss_rule=policy.loss_rule.value,
-        max_lost_transactions=policy.max_lost_transactions.value,
-        fence_required=policy.fence_required.value,
-        hands_off=hands_off,
-    )
+        return {**in_maintenance, **by_policy}
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +164,7 @@ class EffectiveState:
         paused_until: When the pause by the brake ends; None = automatic promotions are not paused.
     """
 
-    policy: EffectivePolicy
+    policy: Policy
     switch: pb.Setting | None
     brake: Brake
     paused_until: datetime | None
@@ -200,14 +189,14 @@ class OperatorActions:
 
     async def set_policy(
         self, request_id: str, policy: pb.Policy, expire_after: timedelta | None
-    ) -> tuple[pb.Policy, EffectivePolicy]:
+    ) -> tuple[pb.Policy, Policy]:
         """Set the policy of a scope; return it with the settings that are now effective there."""
-        wanted = deepcopy(policy)
+        requested = deepcopy(policy)
         if policy.cluster_id:
-            wanted.cluster_id = self._node_state.cluster_of(policy.cluster_id)
-        scope = Scope.of(wanted)
-        kept = await self._consensus.set_policy(request_id or str(uuid.uuid4()), wanted, expire_after)
-        return kept, self._policies.policy_with(kept, self._cluster_of(scope), scope.instance)
+            requested.cluster_id = self._node_state.cluster_of(policy.cluster_id)
+        scope = Scope.of(requested)
+        stored = await self._consensus.set_policy(request_id or str(uuid.uuid4()), requested, expire_after)
+        return stored, self._policies.policy_with(stored, self._cluster_of(scope), scope.instance)
 
     def standing(self, cluster: str, instance: InstanceKey | None) -> EffectiveState:
         """Return the effective settings of a cluster (ID or exact alias) or an instance, else global ones."""

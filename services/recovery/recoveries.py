@@ -303,9 +303,9 @@ class Recoveries:
         return SideEffects(
             hooks.only(HookPoint.FENCE) if terms is not None and terms.skip_hooks else hooks,
             self._node.side_effects.stores,
-            automatic=policy.mode.value is Mode.ACT,
+            automatic=policy.mode is Mode.ACT,
             description=finding.description if finding is not None else "",
-            fence_required=policy.fence_required.value,
+            fence_required=policy.fence_required,
         )
 
 

@@ -27,6 +27,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.notifications import Target
 from services.recovery.messages import convert, convert_requests
 from services.recovery.requests import Requests
+from services.shared.registry.policy import policy_to_proto
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, InvalidField, NotLeader
@@ -217,7 +218,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         wanted = convert_requests.policy_from_request(request)
         expire_after = duration_from_proto(request.expire_after) if request.HasField("expire_after") else None
         kept, effective = await self._app.decisions.set_policy(request_id, wanted, expire_after)
-        return policy_pb.SetPolicyResponse(policy=kept, effective=convert.effective_to_proto(effective))
+        return policy_pb.SetPolicyResponse(policy=kept, effective=policy_to_proto(effective))
 
     async def GetPolicy(self, request: policy_pb.GetPolicyRequest, context: Any) -> policy_pb.GetPolicyResponse:
         instance = key_from_request(request.instance, "instance") if request.HasField("instance") else None

@@ -67,8 +67,6 @@ class RecoverySettings(MysqlAccess):
     policy: Mode = Mode.ACT
     """`observe` and `advise`: never change a server, not even on request. `act`: recover automatically and on request,
     if the cluster's policy also allows it. A policy can restrict this setting, never extend it."""
-    block_period: Duration = timedelta(hours=1)
-    """Time after a completed promotion in which no automatic one follows in the same cluster (anti-flapping)."""
     drain_timeout: Duration = timedelta(seconds=10)
     """In a failover: longest time without progress while the chosen replica applies its relay log. In a switchover: the
     longest wait in total."""
@@ -92,10 +90,6 @@ class RecoverySettings(MysqlAccess):
     """Longest time that writes stay blocked for the target to catch up; then the old primary is writable again."""
     long_transaction: Duration = timedelta(seconds=10)
     """A switchover is refused while a transaction with changes is older than this: its rollback may take as long."""
-
-    planning_policy_file: Path | None = None
-    """File with the planning policy, which affects the choice of a new primary: a `PlanningPolicy` in protobuf JSON,
-    such as `{"prevent_cross_region": true}`; read at startup. None: the defaults."""
 
     hooks_file: Path | None = None
     """File with the hooks of recoveries: a `HookConfiguration` in protobuf JSON; read at startup. None: no hooks."""

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import shutil
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
@@ -30,7 +30,7 @@ _ACKNOWLEDGES: Final = {
 """A former primary acknowledges as soon as it replicates, however often it was started since."""
 _TIMERS: Final = {"HEARTBEAT": "150ms", "ELECTION_MIN": "800ms", "ELECTION_MAX": "1600ms"}
 """With the default timers nodes that share two cores with several fleets lose their leader now and then."""
-_BLOCK_PERIOD: Final = "5s"
+_BLOCK_PERIOD: Final = timedelta(seconds=5)
 """A round has several failovers: with the default of an hour only the first would be automatic."""
 
 
@@ -70,18 +70,15 @@ async def _deployed(shape: Shape) -> AsyncIterator[tuple[Rounds, Path]]:
         password_file = place / "replication-password"
         password_file.touch(mode=0o600)
         password_file.write_text(fleet.credentials.replication.password)
-        policy_file = place / "policy.json"
-        policy_file.write_text(json.dumps(_POLICY))
         settings = {
             **{f"PRIMACY_CONSENSUS_{name}": value for name, value in _TIMERS.items()},
-            "PRIMACY_RECOVERY_BLOCK_PERIOD": _BLOCK_PERIOD,
-            "PRIMACY_RECOVERY_PLANNING_POLICY_FILE": str(policy_file),
             "PRIMACY_RECOVERY_REPLICATION_USER": fleet.credentials.replication.user,
             "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(password_file),
         }
         seeds = [each.endpoint for each in fleet.primaries]
         suite = Suite(fleet, place / "suite", linked=True, seeds=seeds, settings=settings)
         rounds = Rounds(shape, fleet, await stack.enter_async_context(suite), disks)
+        await suite.set_policy(block_period=_BLOCK_PERIOD, **_POLICY)
         await stack.enter_async_context(rounds.directory.followed())
         await rounds.prepare()
         yield rounds, place / "suite"

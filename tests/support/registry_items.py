@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from google.protobuf.message import Message
@@ -11,14 +11,11 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import (
-    LOSS_RULE_NUMBERS,
-    MODE_NUMBERS,
-    WITHOUT_OBSERVERS_NUMBERS,
     LossRule,
     Mode,
-    WithoutObservers,
+    stored_policy,
 )
-from services.shared.runtime.mapping import duration_to_proto, time_to_proto
+from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto, rule_to_proto
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -80,30 +77,17 @@ def policy_item(
     mode: Mode | None = None,
     loss_rule: LossRule | None = None,
     max_lost_transactions: int | None = None,
-    fence_required: bool | None = None,
-    min_observers: int | None = None,
-    without_observers: WithoutObservers | None = None,
-    block_period: timedelta | None = None,
+    *,
     expire_time: datetime | None = None,
     by: pb.Written = _NOBODY,
+    **values: Any,
 ) -> pb.Policy:
-    """Return a policy."""
-    return pb.Policy(
-        mode=pb.Policy.MODE_UNSPECIFIED if mode is None else MODE_NUMBERS[mode],
-        loss_rule=pb.Policy.LOSS_RULE_UNSPECIFIED if loss_rule is None else LOSS_RULE_NUMBERS[loss_rule],
-        max_lost_transactions=max_lost_transactions,
-        fence_required=fence_required,
-        min_observers=min_observers,
-        without_observers=(
-            pb.Policy.WITHOUT_OBSERVERS_UNSPECIFIED
-            if without_observers is None
-            else WITHOUT_OBSERVERS_NUMBERS[without_observers]
-        ),
-        block_period=duration_to_proto(block_period),
-        expire_time=time_to_proto(expire_time),
-        written=by,
-        **(_subject(scope) or {"fleet": True}),
+    """Return a policy that sets the given fields."""
+    policy = stored_policy(mode=mode, loss_rule=loss_rule, max_lost_transactions=max_lost_transactions, **values)
+    policy.MergeFrom(
+        pb.Policy(expire_time=time_to_proto(expire_time), written=by, **(_subject(scope) or {"fleet": True}))
     )
+    return policy
 
 
 def _target(scope: Scope) -> pb.Target:

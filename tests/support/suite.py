@@ -11,20 +11,22 @@ import asyncio
 import contextlib
 import os
 import signal
+import uuid
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
-from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc
+from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
 from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
+from services.shared.registry.items import FLEET
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.values import ALL_SERVICES
 from tests.support.eventually import eventually
@@ -33,6 +35,7 @@ from tests.support.lab import Fleet, LabInstance
 from tests.support.lab.ports import ports_in_a_row
 from tests.support.lab.proxy import TcpProxy
 from tests.support.lab.uplink import Uplink
+from tests.support.registry_items import policy_item
 
 _CALL_TIMEOUT_S: Final = 5.0
 _KILL_TIMEOUT_S: Final = 10.0
@@ -289,6 +292,13 @@ class Suite:
             return all(known) and any(lease.name == "recovery" for lease in leases)
 
         await eventually(all_know, within=within, retry_on=grpc.aio.AioRpcError, message=self.logs)
+
+    async def set_policy(self, **values: Any) -> None:
+        """Replace the policy of the fleet."""
+        request = registry_pb2.SetPolicyRequest(
+            request_id=str(uuid.uuid4()), owner="test", reason="setup", policy=policy_item(FLEET, **values)
+        )
+        await (await self.leader(within=60)).registry.SetPolicy(request, timeout=10)
 
     async def discover(self, instance: LabInstance) -> None:
         """Let every running node discover a topology from one of its servers."""

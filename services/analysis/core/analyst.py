@@ -32,11 +32,12 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.notices import Reviewer
 from services.analysis.core.outages import LostCenter, lost_among
-from services.analysis.core.registry import Consequences, EndedRecovery, RegistryView, limits_under
+from services.analysis.core.registry import Consequences, EndedRecovery, RegistryView, limits_under, limits_with_policy
 from services.analysis.core.rules import judge, trace, trace_warnings, warn
 from services.analysis.core.view import TopologyView
-from services.shared.registry.items import Registry, Scope
-from services.shared.registry.policy import Defaults, Observation, ObserverStanding, effective_policy
+from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.registry.observers import Observation, ObserverStanding
+from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.renewal import renewed
@@ -53,6 +54,7 @@ class Analyst:
 
     def __init__(self, limits: AnalysisLimits, peers: PeerVerdicts | None = None) -> None:
         self._own_limits = self._limits = limits
+        self._cluster_limits: dict[str, AnalysisLimits] = {}
         self._peers = peers or PeerVerdicts()
         self._registry_view = RegistryView()
         self.verdicts = Verdicts()
@@ -125,8 +127,15 @@ class Analyst:
     def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
         touched = self._within(self._registry_view.take(registry, now))
         limits, self.setting_problems = limits_under(registry.settings, self._own_limits)
-        if limits != self._limits:
-            self._limits = limits
+        if FLEET in registry.policies:
+            limits = limits_with_policy(limits, registry.policies[FLEET])
+        cluster_limits = {
+            scope.cluster_id: overridden
+            for scope, policy in registry.policies.items()
+            if scope.cluster_id and (overridden := limits_with_policy(limits, policy)) != limits
+        }
+        if (limits, cluster_limits) != (self._limits, self._cluster_limits):
+            self._limits, self._cluster_limits = limits, cluster_limits
             touched = set(self._view.instances)
         return self._judge(touched, now)
 
@@ -297,7 +306,7 @@ class Analyst:
 
     def _automation(self, instance: Instance, finding: Finding) -> Automation:
         registry = self._registry_view.registry
-        policy = effective_policy(registry.policies, Defaults(), instance.cluster_id, instance.key)
+        policy = effective_policy(registry.policies, Policy(), instance.cluster_id, instance.key)
         known = self._registry_view.known
         return Automation(known, policy if known else None, registry.recoveries_off, finding.observation)
 
@@ -331,7 +340,8 @@ class Analyst:
         replicas = [self._registry_view.on(each, now) for each in self._view.direct_replicas(instance.key)]
         subject = self._registry_view.on(instance, now)
         replaced = self._view.is_replaced(instance)
-        instance_facts = circumstances_of(subject, replicas, self._memory, self._limits, now, replaced=replaced)
+        limits = self._cluster_limits.get(instance.cluster_id, self._limits)
+        instance_facts = circumstances_of(subject, replicas, self._memory, limits, now, replaced=replaced)
         warnings = warn(instance_facts)
         if replaced:  # It should be read-only.
             warnings = tuple(each for each in warnings if each is not StructureWarning.READ_ONLY_PRIMARY)

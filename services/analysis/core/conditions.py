@@ -221,15 +221,15 @@ NOT_PROVEN_STILL: Final = Condition(
     "its binary log is not known to stand still", lambda c: not c.stale_position, _standstill
 )
 ENFORCES_EXACT_SEMI_SYNC: Final = Condition(
-    "the setting enforce_exact_semi_sync_replicas is on",
+    "the policy's enforce_exact_semi_sync_replicas is on",
     lambda c: c.limits.enforce_exact_semi_sync_replicas,
     lambda c: _state(c.limits.enforce_exact_semi_sync_replicas),
 )
 
 RECOVERS_READ_ONLY: Final = Condition(
-    "the setting recover_non_writeable_primary is on",
-    lambda c: c.limits.recover_non_writeable_primary,
-    lambda c: _state(c.limits.recover_non_writeable_primary),
+    "the policy's recover_read_only_primary is on",
+    lambda c: c.limits.recover_read_only_primary,
+    lambda c: _state(c.limits.recover_read_only_primary),
 )
 READ_ONLY: Final = Condition(
     "it is read-only", lambda c: c.read_only is True, lambda c: f"read_only {_state(c.read_only)}"

@@ -19,7 +19,7 @@ from services.analysis.core.kinds import Emergency, FindingKind
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, Witness
 from services.analysis.core.replica import allowed_silence, lag_of
-from services.shared.registry.policy import Observer, ObserverStanding
+from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

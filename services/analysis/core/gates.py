@@ -20,7 +20,8 @@ from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, StructureWarning
 from services.analysis.core.model import GateTrace
 from services.shared.registry.items import author
-from services.shared.registry.policy import EffectivePolicy, Mode, Observation
+from services.shared.registry.observers import Observation
+from services.shared.registry.policy import Mode, Policy
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +34,7 @@ class Automation:
     """
 
     known: bool = False
-    policy: EffectivePolicy | None = None
+    policy: Policy | None = None
     off: pb.Setting | None = None
     observation: Observation = field(default_factory=Observation)
 
@@ -42,7 +43,7 @@ class Automation:
         """Why too few nodes agree with the finding; empty = enough do."""
         if self.policy is None:
             return self.observation.reason_to_wait(None, None)
-        return self.observation.reason_to_wait(self.policy.min_observers.value, self.policy.without_observers.value)
+        return self.observation.reason_to_wait(self.policy.min_observers, self.policy.without_observers)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,14 +137,14 @@ def _switched_off(verdict: Verdict) -> str:
 
 def _mode_forbids(verdict: Verdict) -> bool:
     policy = verdict.automation.policy
-    return policy is None or policy.mode.value is not Mode.ACT
+    return policy is None or policy.mode is not Mode.ACT
 
 
 def _mode(verdict: Verdict) -> str:
     policy = verdict.automation.policy
     if not verdict.automation.known or policy is None:
         return _UNHEARD
-    return f"the mode is {policy.mode.value.value}, from {policy.mode.source}"
+    return f"the mode is {policy.mode.value}, from {policy.source_of('mode')}"
 
 
 def _observed(verdict: Verdict) -> str:

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
-from services.shared.registry.policy import Observation
+from services.shared.registry.observers import Observation
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -90,7 +90,7 @@ class AnalysisLimits:
     lag: timedelta = timedelta(seconds=10)
     locked_semi_sync: timedelta | None = None
     enforce_exact_semi_sync_replicas: bool = False
-    recover_non_writeable_primary: bool = False
+    recover_read_only_primary: bool = False
     reduce: bool = True
     ignored_hosts: tuple[str, ...] = ()
     grace: timedelta = timedelta(seconds=5)

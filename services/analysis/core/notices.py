@@ -24,7 +24,7 @@ from services.analysis.core.outages import OUTAGES
 from services.analysis.core.registry import EndedRecovery, RegistryView
 from services.analysis.core.replica import in_downtime, is_primary
 from services.analysis.core.view import Check, ClusterContext, ClusterView, Seen, TopologyView, names_of
-from services.shared.registry.policy import Observer
+from services.shared.registry.observers import Observer
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster

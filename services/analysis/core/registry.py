@@ -17,7 +17,8 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.analysis.core.model import AnalysisLimits
 from services.shared.registry.items import Registry, Scope, begin_of, end_of
-from services.shared.registry.policy import ANALYSIS, KNOWN
+from services.shared.registry.policy import values_of
+from services.shared.registry.settings import ANALYSIS, KNOWN
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -75,8 +76,6 @@ def _differing(before: Spans, after: Spans) -> set[Scope]:
 _FIELDS: Final[Mapping[str, str]] = {
     "reasonable_replication_lag": "lag",
     "reasonable_locked_semi_sync": "locked_semi_sync",
-    "enforce_exact_semi_sync_replicas": "enforce_exact_semi_sync_replicas",
-    "recover_non_writeable_primary": "recover_non_writeable_primary",
     "reduce_analysis_count": "reduce",
     "recovery_ignore_hostname_filters": "ignored_hosts",
 }
@@ -97,6 +96,12 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
         except (ValueError, re.error) as error:
             problems.append(f"{name}: {error}")
     return replace(own, **changes), tuple(problems)
+
+
+def limits_with_policy(limits: AnalysisLimits, policy: pb.Policy) -> AnalysisLimits:
+    """Return limits with those switches of a policy that enable a finding as well as its recovery."""
+    switches = ("enforce_exact_semi_sync_replicas", "recover_read_only_primary")
+    return replace(limits, **{name: value for name, value in values_of(policy).items() if name in switches})
 
 
 class Consequences(enum.Enum):

@@ -21,7 +21,7 @@ from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import TopologyDelta
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
-from services.shared.registry.policy import Observer
+from services.shared.registry.observers import Observer
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey

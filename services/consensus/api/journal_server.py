@@ -22,7 +22,7 @@ from services.consensus.core.state.audit import first_id
 from services.consensus.core.state.commands import AddAuditRecords, AuditRecord
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
-from services.shared.registry.policy import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
+from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.paging import foreign_token, format_token, page_of, page_size, parse_token
 from services.shared.runtime.roles import REFUSALS

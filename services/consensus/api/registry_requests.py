@@ -29,14 +29,14 @@ from primacy.topology.v1.topology_pb2 import Endpoint
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
 from services.consensus.core.state.commands import Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import FLEET, MAX_DOWNTIME_MS, MESSAGES, Item, cluster_key, instance_key
-from services.shared.registry.policy import objection_to
+from services.shared.registry.policy import invalid_fields, values_of
+from services.shared.registry.settings import objection_to
 from services.shared.runtime.errors import InvalidField
 from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.requests import key_from_request, words_from_request
 
 MAX_REASON: Final = 1_000
-MAX_OBSERVERS: Final = 7
 DAY_MS: Final = 24 * 3_600 * 1_000
 MAX_EXPIRY_MS: Final = 10 * MAX_DOWNTIME_MS
 _SHORT_MS: Final = 10 * 60 * 1_000
@@ -73,10 +73,10 @@ class Kind:
 
 
 def _check_policy(policy: pb.Policy) -> None:
-    if {field.name for field, _ in policy.ListFields()} <= {"fleet", "cluster_id", "instance"}:
+    if not values_of(policy):
         raise InvalidField("policy", "sets nothing; delete it instead")
-    if policy.HasField("min_observers") and not 1 <= policy.min_observers <= MAX_OBSERVERS:
-        raise InvalidField("policy.min_observers", f"is not between 1 and {MAX_OBSERVERS}")
+    for name, problem in invalid_fields(policy):
+        raise InvalidField(f"policy.{name}", problem)
 
 
 def _check_cluster_name(name: pb.ClusterName) -> None:
@@ -87,7 +87,7 @@ def _check_cluster_name(name: pb.ClusterName) -> None:
 def _check_setting(setting: pb.Setting) -> None:
     objection = objection_to(setting.name, setting.value)
     if objection is not None:
-        raise InvalidField("name" if objection.about_name else "value", objection.said)
+        raise InvalidField("name" if objection.about_name else "value", objection.reason)
 
 
 KINDS: Final[Mapping[str, Kind]] = {
@@ -113,6 +113,7 @@ KINDS: Final[Mapping[str, Kind]] = {
 
 
 MAX_POOL: Final = 1_000
+_MAX_PATTERNS: Final = 100
 _MAX_NUMBER: Final = 2**63 - 1
 _MAX_TIME_MS: Final = 221_845_392_000_000
 """The year 9000: an end that is computed from it is still a valid timestamp. An invalid one would break every list."""
@@ -216,7 +217,7 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
         case pb.Target():
             return _target(value, path)
         case Duration():
-            return nanoseconds_to_proto(_duration_ms(value, path) * 1_000_000)
+            return nanoseconds_to_proto(_duration_ms(value, path) * 1_000_000 if value.ToNanoseconds() else 0)
         case bool():
             return value or field.name == "fleet"
         case str() if field.name == "cluster_id":
@@ -225,6 +226,8 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
             return _name(value, path)
         case str():
             return _text(value, path, required=required, longest=longest)
+        case _ if field.is_repeated and field.message_type is None:
+            return _patterns(value, path)
         case _ if field.is_repeated:
             return _instances(value, path)
         case _ if field.enum_type is not None:
@@ -250,6 +253,12 @@ def _instances(endpoints: Sequence[Endpoint], path: str) -> list[Endpoint | None
     if len(endpoints) > MAX_POOL:
         raise InvalidField(path, f"has more than {MAX_POOL} instances")
     return [key_to_proto(key) for key in sorted({key_from_request(endpoint, path) for endpoint in endpoints}, key=str)]
+
+
+def _patterns(patterns: Sequence[str], path: str) -> list[str]:
+    if len(patterns) > _MAX_PATTERNS:
+        raise InvalidField(path, f"has more than {_MAX_PATTERNS} patterns")
+    return [_text(pattern, path, longest=MAX_TEXT) for pattern in patterns]
 
 
 def _name(text: str, path: str) -> str:

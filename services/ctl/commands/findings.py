@@ -189,7 +189,7 @@ def analyze(
     """Analyze a topology in a file, without contacting a node.
 
     Uses the same rules as the running service. The file may also have `settings` for the rules (such as
-    {"recover_non_writeable_primary": true}) and `memory` with earlier readings: see AnalysisSettings and AnalysisMemory
+    {"recover_read_only_primary": true}) and `memory` with earlier readings: see AnalysisSettings and AnalysisMemory
     in analysis.proto. Exit code 0 whatever was found; 2 if the file is invalid.
     """
     chosen = {"--downtimed": downtimed, "--healthy": healthy, "--advice": advice}

@@ -159,7 +159,7 @@ async def rejoin(
     """Let a former primary or a lost replica replicate from the current primary again.
 
     It is made read-only first. Transactions that only it has are never discarded if a client may have been told that
-    they were committed; for the others, see `rejoin_extra` in the planning policy. `primacy plan --kind rejoin` shows
+    they were committed; for the others, see `rejoin_extra` in the policy. `primacy plan --kind rejoin` shows
     the steps. With --wait: exit code 0 if it replicates, 1 if not.
     """
     limit_s = parse_seconds(wait_timeout)

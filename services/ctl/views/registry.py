@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -26,6 +26,7 @@ from services.ctl.text import (
     time_text,
     warn,
 )
+from services.shared.registry.policy import FIELDS, option_name, value_text, values_of
 
 Cells = tuple[Cell, ...]
 
@@ -68,7 +69,10 @@ def _setting(item: registry_pb2.Setting) -> Cells:
 
 
 def _policy(item: registry_pb2.Policy) -> Cells:
-    return strong(scope_text(item)), ", ".join(_said(item)), _expiry(item)
+    fields = (
+        f"{option_name(name)} {value_text(value)}" for name, value in values_of(item).items() if value is not None
+    )
+    return strong(scope_text(item)), ", ".join(fields), _expiry(item)
 
 
 _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
@@ -79,24 +83,9 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
     "Pool": (_pool, "there are no pools"),
     "ClusterName": (_cluster_name, "no cluster has a name"),
     "Setting": (_setting, "there are no settings: the defaults apply"),
-    "Policy": (_policy, "there are no policies: the settings of each node apply"),
+    "Policy": (_policy, "there are no policies: the defaults apply"),
 }
 """The view of each kind of item, and what is said if there are none."""
-
-
-def _said(policy: registry_pb2.Policy) -> Iterator[str]:
-    if policy.mode:
-        yield enum_word(registry_pb2.Policy.Mode, policy.mode)
-    if policy.loss_rule:
-        bound = f" {policy.max_lost_transactions}" if policy.HasField("max_lost_transactions") else ""
-        yield enum_word(registry_pb2.Policy.LossRule, policy.loss_rule) + bound
-    if policy.HasField("fence_required"):
-        yield "fence first" if policy.fence_required else "fence if possible"
-    if policy.HasField("min_observers"):
-        without = enum_word(registry_pb2.Policy.WithoutObservers, policy.without_observers)
-        yield f"{policy.min_observers} observers or {without}"
-    if policy.HasField("block_period"):
-        yield f"block {duration_text(policy.block_period)}"
 
 
 def scope_text(item: registry_pb2.Policy | registry_pb2.Target | policy_pb2.PolicySource) -> str:
@@ -117,36 +106,15 @@ LET_ACT: Final = "primacy policy set SCOPE --mode act --reason WHY"
 
 def standing_lines(standing: policy_pb2.GetPolicyResponse) -> list[Line]:
     """Return each part of the policy, then the global switch and the brake on automatic recoveries."""
-    policy = standing.effective
-    bound = f", at most {policy.max_lost_transactions} lost" if policy.HasField("max_lost_transactions") else ""
-    rows = [
-        (strong("mode"), enum_word(registry_pb2.Policy.Mode, policy.mode), _source(policy.mode_source)),
-        (
-            strong("loss"),
-            enum_word(registry_pb2.Policy.LossRule, policy.loss_rule) + bound,
-            _source(policy.loss_rule_source),
-        ),
-        (
-            strong("fence"),
-            "required before a promotion" if policy.fence_required else "if possible",
-            _source(policy.fence_required_source),
-        ),
-        (strong("observers"), _observers(policy), _source(policy.min_observers_source)),
-        (strong("block period"), duration_text(policy.block_period), _source(policy.block_period_source)),
-    ]
+    values = values_of(standing.effective)
+    rows = [(strong(option_name(name)), value_text(values.get(name)), _source(standing, name)) for name in FIELDS]
     return [*columns(rows), _switch(standing), _brake(standing.brake)]
 
 
-def _observers(policy: policy_pb2.EffectivePolicy) -> str:
-    if not policy.HasField("min_observers"):
-        return "default of analysis"
-    without = enum_word(registry_pb2.Policy.WithoutObservers, policy.without_observers)
-    return f"{policy.min_observers}, else {without}"
-
-
-def _source(source: policy_pb2.PolicySource) -> Line:
-    if source.WhichOneof("scope") is None:
-        return line(dim("default, or setting of the node"))
+def _source(standing: policy_pb2.GetPolicyResponse, name: str) -> Line:
+    source = standing.sources.get(name)
+    if source is None:
+        return line(dim("default, or setting of the node" if name == "mode" else "default"))
     scope = "the fleet" if source.fleet else scope_text(source)
     return line(dim(f"policy of {scope}, by {source.written.owner}: {source.written.reason or '-'}"))
 
@@ -176,4 +144,4 @@ def why_held_back(standing: policy_pb2.GetPolicyResponse) -> str:
     if mode in (registry_pb2.Policy.MODE_ACT, registry_pb2.Policy.MODE_UNSPECIFIED):
         return ""
     word = enum_word(registry_pb2.Policy.Mode, mode)
-    return f"the mode of the policy is {word} ({plain(_source(standing.effective.mode_source))}); {LET_ACT}"
+    return f"the mode of the policy is {word} ({plain(_source(standing, 'mode'))}); {LET_ACT}"

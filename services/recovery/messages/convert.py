@@ -32,18 +32,11 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.policy import EffectiveState
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
+from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import (
-    LOSS_RULE_NUMBERS,
-    MODE_NUMBERS,
-    WITHOUT_OBSERVERS_NUMBERS,
-    EffectivePolicy,
-    Observation,
-    Observer,
-    ObserverStanding,
-    PolicyPart,
+    policy_to_proto,
 )
 from services.shared.runtime.mapping import (
     convert_with,
@@ -54,7 +47,7 @@ from services.shared.runtime.mapping import (
     time_from_proto,
     time_to_proto,
 )
-from services.shared.topology.convert import key_from_proto, key_to_proto
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 
 _LONGEST_SET: Final = 40_000
@@ -125,9 +118,6 @@ _plan_to_proto = mapping(FailoverPlan, pb.FailoverPlan, names={"followers": ""})
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
 _recovery_to_proto, _recovery_from_proto = mapping(Recovery, pb.Recovery)
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
-_policy_from_proto = mapping(
-    PlanningPolicy, pb.PlanningPolicy, names={"hands_off": "", "replica_wait": "", "loss_rule": "durability"}
-)[1]
 blocked_to_proto = mapping(BlockedFinding, pb.BlockedFinding)[0]
 attempt_to_proto = mapping(Attempt, pb.Attempt)[0]
 
@@ -200,51 +190,17 @@ def _change_outcome(last: Step) -> change_pb2.ChangeOutcome:
     )
 
 
-def policy_from_proto(message: pb.PlanningPolicy) -> PlanningPolicy:
-    """Return a policy as value, with defaults for missing fields. Check it with `contradictions`."""
-    made = _policy_from_proto(message)
-    names = ("loss_rule" if field.name == "durability" else field.name for field, _ in message.ListFields())
-    given = {name: getattr(made, name) for name in names}
-    if not made.lost_downtime:
-        given.pop("lost_downtime", None)
-    return replace(PlanningPolicy(), **given)
-
-
-def effective_to_proto(policy: EffectivePolicy) -> policy_pb2.EffectivePolicy:
-    without = policy.without_observers.value
-    return policy_pb2.EffectivePolicy(
-        mode=MODE_NUMBERS[policy.mode.value],
-        mode_source=_source(policy.mode),
-        loss_rule=LOSS_RULE_NUMBERS[policy.loss_rule.value],
-        loss_rule_source=_source(policy.loss_rule),
-        max_lost_transactions=policy.max_lost_transactions.value,
-        fence_required=policy.fence_required.value,
-        fence_required_source=_source(policy.fence_required),
-        min_observers=policy.min_observers.value,
-        without_observers=(
-            registry_pb2.Policy.WITHOUT_OBSERVERS_UNSPECIFIED if without is None else WITHOUT_OBSERVERS_NUMBERS[without]
-        ),
-        min_observers_source=_source(policy.min_observers),
-        block_period=duration_to_proto(policy.block_period.value),
-        block_period_source=_source(policy.block_period),
-    )
-
-
-def _source(said: PolicyPart[Any]) -> policy_pb2.PolicySource:
-    if said.scope is None:
-        return policy_pb2.PolicySource()
-    if said.scope.instance is not None:
-        return policy_pb2.PolicySource(instance=key_to_proto(said.scope.instance), written=said.written)
-    if said.scope.cluster_id:
-        return policy_pb2.PolicySource(cluster_id=said.scope.cluster_id, written=said.written)
-    return policy_pb2.PolicySource(fleet=True, written=said.written)
+def _source(stored: registry_pb2.Policy) -> policy_pb2.PolicySource:
+    scope = stored.WhichOneof("scope") or "fleet"
+    return policy_pb2.PolicySource(written=stored.written, **{str(scope): getattr(stored, scope)})
 
 
 def standing_to_proto(standing: EffectiveState) -> policy_pb2.GetPolicyResponse:
     """Return the effective policy of a scope as message, with the global switch and the brake."""
     switch, brake = standing.switch, standing.brake
     return policy_pb2.GetPolicyResponse(
-        effective=effective_to_proto(standing.policy),
+        effective=policy_to_proto(standing.policy),
+        sources={name: _source(stored) for name, stored in standing.policy.sources.items()},
         recoveries_on=switch is None,
         recoveries_off_by=None if switch is None else switch.written,
         brake=policy_pb2.FleetBrake(

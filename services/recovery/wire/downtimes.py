@@ -35,12 +35,13 @@ class LostDowntimes:
         self,
         consensus: Consensus,
         node_state: NodeState,
-        length: timedelta,
+        length: Callable[[str], timedelta],
         leads: Callable[[], bool],
     ) -> None:
         """Create the handler.
 
         Args:
+            length: Returns the length of such downtimes in a cluster.
             leads: Returns whether this node is responsible for ending them.
         """
         self._consensus = consensus
@@ -55,6 +56,7 @@ class LostDowntimes:
         ends = command.step.kind is StepKind.END_DOWNTIME
         # One request ID for all attempts, so that it is written only once.
         request_id = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{command.recovery.recovery_id} {ends or REASON} {instance}"))
+        length = self._length(command.recovery.cluster_id)
         problem = "no answer"
         try:
             async with asyncio.timeout(_LONGEST.total_seconds()):
@@ -62,7 +64,7 @@ class LostDowntimes:
                     guard.check(nanoseconds(timedelta()))
                     try:
                         outcome = await (
-                            self._end_of(request_id, instance) if ends else self._begin(request_id, instance)
+                            self._end_of(request_id, instance) if ends else self._begin(request_id, instance, length)
                         )
                     except JournalUnavailable as error:
                         problem = str(error)
@@ -77,9 +79,9 @@ class LostDowntimes:
         remaining = (f"primacy downtime {by_hand}",)
         return StepResult(number, StepState.FAILED, error=f"not written: {problem}", remaining=remaining)
 
-    async def _begin(self, request_id: str, instance: InstanceKey) -> str:
-        await self._consensus.begin_downtime(request_id, instance, OWNER, REASON, self._length)
-        return f"in downtime for {self._length}: {REASON}"
+    async def _begin(self, request_id: str, instance: InstanceKey, length: timedelta) -> str:
+        await self._consensus.begin_downtime(request_id, instance, OWNER, REASON, length)
+        return f"in downtime for {length}: {REASON}"
 
     async def _end_of(self, request_id: str, instance: InstanceKey) -> str:
         await self._consensus.end_downtime(request_id, instance, OWNER, "it is the primary now")

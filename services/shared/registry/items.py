@@ -91,7 +91,7 @@ class Registry:
         """
         before = Registry() if first else self
         tables: dict[str, dict[Any, Any]] = {}
-        for item, stays in (*((each, False) for each in message.removed), *((each, True) for each in message.changed)):
+        for item, stays in (*((item, False) for item in message.removed), *((item, True) for item in message.changed)):
             kind = item.WhichOneof("item")
             if kind is None or kind not in _PLACES:
                 continue  # A later version added this kind.
@@ -107,7 +107,7 @@ class Registry:
         spans = _changed(before.downtimes, self.downtimes) | _changed(before.maintenances, self.maintenances)
         instances = _changed(before.rules, self.rules) | {key for key, _ in _changed(before.tags, self.tags)}
         for name in _changed(before.pools, self.pools):
-            pools = (each.pools[name] for each in (before, self) if name in each.pools)
+            pools = (registry.pools[name] for registry in (before, self) if name in registry.pools)
             instances |= {key_from_proto(endpoint) for pool in pools for endpoint in pool.instances}
         named = _changed(before.names, self.names)
         return {*spans, *map(Scope, named), *(Scope(instance=instance) for instance in instances)}
@@ -115,19 +115,19 @@ class Registry:
     @cached_property
     def tags_of(self) -> Mapping[InstanceKey, tuple[Tag, ...]]:
         """The tags of each instance, by name."""
-        found = defaultdict(list)
-        for (instance, name), tag in sorted(self.tags.items(), key=lambda each: each[0]):
-            found[instance].append(Tag(name, tag.value))
-        return {instance: tuple(tags) for instance, tags in found.items()}
+        by_instance = defaultdict(list)
+        for (instance, name), tag in sorted(self.tags.items(), key=lambda entry: entry[0]):
+            by_instance[instance].append(Tag(name, tag.value))
+        return {instance: tuple(tags) for instance, tags in by_instance.items()}
 
     @cached_property
     def pools_of(self) -> Mapping[InstanceKey, tuple[str, ...]]:
         """The names of the pools that each instance belongs to."""
-        found = defaultdict(list)
+        by_instance = defaultdict(list)
         for name, pool in sorted(self.pools.items()):
             for endpoint in pool.instances:
-                found[key_from_proto(endpoint)].append(name)
-        return {instance: tuple(names) for instance, names in found.items()}
+                by_instance[key_from_proto(endpoint)].append(name)
+        return {instance: tuple(names) for instance, names in by_instance.items()}
 
     @property
     def recoveries_off(self) -> pb.Setting | None:
@@ -137,20 +137,20 @@ class Registry:
 
     def downtime_of(self, cluster_id: str, instance: InstanceKey, now: datetime) -> pb.Downtime | None:
         """Return the downtime that applies to an instance: its own, or that of its cluster."""
-        return _holding(self.downtimes, cluster_id, instance, now)
+        return _active_span(self.downtimes, cluster_id, instance, now)
 
     def maintenance_of(self, cluster_id: str, instance: InstanceKey, now: datetime) -> pb.Maintenance | None:
         """Return the maintenance that applies to an instance: its own, or that of its cluster."""
-        return _holding(self.maintenances, cluster_id, instance, now)
+        return _active_span(self.maintenances, cluster_id, instance, now)
 
     def rule_of(self, instance: InstanceKey) -> PromotionRule | None:
-        found = self.rules.get(instance)
-        return None if found is None else rule_from_proto(found.rule)
+        item = self.rules.get(instance)
+        return None if item is None else rule_from_proto(item.rule)
 
     def next_change(self, now: datetime) -> datetime | None:
         """Return when the next downtime or maintenance begins or ends; None = none does."""
         spans: tuple[pb.Downtime | pb.Maintenance, ...] = (*self.downtimes.values(), *self.maintenances.values())
-        times = (time for each in spans for time in (begin_of(each), end_of(each)) if time > now)
+        times = (time for span in spans for time in (begin_of(span), end_of(span)) if time > now)
         return min(times, default=None)
 
     def on(self, instance: Instance, now: datetime) -> Instance:
@@ -181,7 +181,7 @@ class Registry:
         """
         old, result = (before[0].instances, before[1].instances) if before is not None else ({}, {})
         concerned = [
-            result[key] if (found := snapshot.instances[key]) is old.get(key) else self.on(found, now)
+            result[key] if (instance := snapshot.instances[key]) is old.get(key) else self.on(instance, now)
             for key in self._concerned(snapshot)
         ]
         return snapshot.with_instances(concerned) if concerned else snapshot
@@ -196,7 +196,7 @@ class Registry:
     def _concerned(self, snapshot: TopologySnapshot) -> set[InstanceKey]:
         """Return the instances that registry items apply to: a few out of thousands."""
         clusters, named = self._scopes
-        within = (each.key for cluster_id in clusters for each in snapshot.members(cluster_id))
+        within = (member.key for cluster_id in clusters for member in snapshot.members(cluster_id))
         return {*(key for key in named if key in snapshot.instances), *within}
 
 
@@ -207,11 +207,11 @@ def _changed(before: Mapping[Any, object], after: Mapping[Any, object]) -> set[A
     return {key for key in before.keys() | after.keys() if before.get(key) is not after.get(key)}
 
 
-def _holding(spans: Mapping[Scope, SpanT], cluster_id: str, instance: InstanceKey, now: datetime) -> SpanT | None:
+def _active_span(spans: Mapping[Scope, SpanT], cluster_id: str, instance: InstanceKey, now: datetime) -> SpanT | None:
     if not spans:
         return None  # The usual case, checked for each instance at each probe.
-    found = (spans.get(scope) for scope in scopes_of(cluster_id, instance))
-    return next((each for each in found if each is not None and holds_at(each, now)), None)
+    candidates = (spans.get(scope) for scope in scopes_of(cluster_id, instance))
+    return next((span for span in candidates if span is not None and holds_at(span, now)), None)
 
 
 def holds_at(span: pb.Downtime | pb.Maintenance, now: datetime) -> bool:

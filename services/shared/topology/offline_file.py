@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.consensus.v1 import registry_pb2
 
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
@@ -38,7 +38,7 @@ POLICY: Final = "policy"
 _BESIDE: Final[Mapping[str, type[Message]]] = {
     SETTINGS: analysis_pb2.AnalysisSettings,
     MEMORY: analysis_pb2.AnalysisMemory,
-    POLICY: recovery_pb2.PlanningPolicy,
+    POLICY: registry_pb2.Policy,
 }
 
 
@@ -82,7 +82,7 @@ _OF_SETTINGS: Final[Spellings] = {
     "ReasonableReplicationLagSeconds": ("reasonable_replication_lag", _as_duration),
     "ReasonableLockedSemiSyncMasterSeconds": ("reasonable_locked_semi_sync", _as_duration),
     "EnforceExactSemiSyncReplicas": ("enforce_exact_semi_sync_replicas", _as_it_is),
-    "RecoverNonWriteableMaster": ("recover_non_writeable_primary", _as_it_is),
+    "RecoverNonWriteableMaster": ("recover_read_only_primary", _as_it_is),
     "ReduceReplicationAnalysisCount": ("reduce_analysis_count", _as_it_is),
     "RecoveryIgnoreHostnameFilters": ("recovery_ignore_hostname_filters", _as_it_is),
 }
@@ -91,7 +91,7 @@ _OF_POLICY: Final[Spellings] = {
     "PreventCrossRegionMasterFailover": ("prevent_cross_region", _as_it_is),
     "FailMasterPromotionOnLagMinutes": ("fail_promotion_on_lag", _minutes_as_duration),
     "FailMasterPromotionIfSQLThreadNotUpToDate": ("fail_promotion_if_applier_behind", _as_it_is),
-    "DelayMasterPromotionIfSQLThreadNotUpToDate": ("delay_promotion_if_applier_behind", _as_it_is),
+    "DelayMasterPromotionIfSQLThreadNotUpToDate": None,  # A promotion always waits for the applier.
     "PromotionIgnoreHostnameFilters": ("promotion_ignore_hosts", _as_it_is),
     "LowerReplicaVersionAllowed": ("lower_replica_version_allowed", _as_it_is),
     "VerifyReplicationFilters": ("verify_replication_filters", _as_it_is),

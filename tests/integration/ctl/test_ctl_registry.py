@@ -109,14 +109,14 @@ async def as_json(ask: Ask, line: str) -> Any:
             " --block-period 1h --reason agreed",
             "policy list",
             "policy delete fleet",
-            "fleet  act, bounded 5, fence first, 2 observers or wait, block 1h00m  until deleted  ",
+            "fleet  mode act, loss bounded, max-lost 5, fence on, observers 2, without wait, block-period 1 h  until",
             id="policy-of-the-fleet",
         ),
         pytest.param(
             "policy set db1:3306 --mode observe --for 1h --reason watch",
             "policy list",
             "policy delete db1:3306",
-            "db1:3306  observe  until ",
+            "db1:3306  mode observe  until ",
             id="policy-of-an-instance",
         ),
         pytest.param(
@@ -175,6 +175,9 @@ async def test_somebody_elses_maintenance_refuses_with_its_owner(ask: Ask) -> No
         pytest.param("downtime begin db1:3306", id="no-reason"),
         pytest.param("downtime begin db1:3306 --reason x --for 3", id="span-without-unit"),
         pytest.param("rule set db1:3306 maybe", id="unknown-rule"),
+        pytest.param("policy set db1:3306 --reason x --move-events", id="policy-field-of-a-cluster"),
+        pytest.param("policy set fleet --reason x --replica-wait 5", id="policy-duration-without-unit"),
+        pytest.param("policy set fleet --reason x --promotion-ignore-hosts [", id="policy-invalid-pattern"),
         pytest.param("policy set fleet --reason x", id="policy-says-nothing"),
         pytest.param("policy set fleet --reason x --loss bounded", id="policy-contradicts-itself"),
         pytest.param("tag set db1:3306 Rack", id="bad-name"),
@@ -190,3 +193,18 @@ async def test_mistakes_exit_with_2(ask: Ask, line: str) -> None:
 async def test_empty_lists_say_so(ask: Ask) -> None:
     for noun in ("rule", "pool", "policy"):
         assert len((await ask(f"{noun} list")).splitlines()) == 1
+
+
+async def test_policy_set_keeps_the_other_fields_of_the_scope(ask: Ask) -> None:
+    set_policy = f"policy set {CLUSTER} --reason x"
+    await as_json(ask, f"{set_policy} --loss bounded --max-lost 5 --no-move-events --promotion-ignore-hosts ^backup")
+    policy = await as_json(ask, f"{set_policy} --loss availability-first --replica-wait 0s")
+    assert (policy["move_events"], policy["promotion_ignore_hosts"], policy["replica_wait"]) == (
+        False,
+        ["^backup"],
+        "0s",
+    )
+    assert "max_lost_transactions" not in policy
+    assert (await ask(f"{set_policy} --mode observe --for 1h")).code == 2, "the other fields would expire too"
+    assert "move_events" not in await as_json(ask, f"{set_policy} --mode observe --replace")
+    await as_json(ask, f"policy delete {CLUSTER}")

@@ -19,9 +19,10 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.plan.returned_server import OWNER, REASON
-from services.recovery.core.policy import PlanningPolicy, RejoinExtra
+from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.privileges import Task
+from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.eventually import eventually

@@ -12,7 +12,8 @@ import pytest
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import PlanningPolicy, RejoinExtra
+from services.recovery.core.policy import PlanningPolicy
+from services.shared.registry.policy import RejoinExtra
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import is_replicating

@@ -13,10 +13,11 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy, RejoinExtra
+from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.recovery.runner import RecoveryRunner
 from services.shared.mysql.privileges import Task
+from services.shared.registry.policy import RejoinExtra
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
 from tests.support.lab.replication import hold_rows, is_replicating

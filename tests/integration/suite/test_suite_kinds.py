@@ -6,7 +6,6 @@ One fleet serves a whole story: what one recovery leaves behind is what the next
 from __future__ import annotations
 
 import asyncio
-import json
 import uuid
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -38,8 +37,6 @@ ENABLED = {
 }
 QUICK = {
     "PRIMACY_ANALYSIS_REASONABLE_REPLICATION_LAG": "2s",
-    "PRIMACY_ANALYSIS_ENFORCE_EXACT_SEMI_SYNC_REPLICAS": "true",
-    "PRIMACY_ANALYSIS_RECOVER_NON_WRITEABLE_PRIMARY": "true",
 }
 
 
@@ -91,10 +88,8 @@ async def has(instance: LabInstance, *numbers: int) -> bool:
 
 async def test_every_kind_but_the_failover_goes_from_its_finding_to_its_action(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> i(r s) x", semi_sync=True, behind_proxies=True, options=WAITS_LONG)
-    policy = tmp_path / "policy.json"
-    policy.write_text(json.dumps(ENABLED))
-    settings = {**QUICK, "PRIMACY_RECOVERY_PLANNING_POLICY_FILE": str(policy)}
-    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=QUICK) as suite:
+        await suite.set_policy(**ENABLED)
         await suite.settled(fleet)
         for story in STORIES:
             await story(suite, fleet)
@@ -269,18 +264,16 @@ STORIES = (
 
 async def test_lost_replica_is_kept_apart_and_former_primaries_rejoin_or_stay_apart(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3")
-    policy = tmp_path / "policy.json"
-    policy.write_text(json.dumps({"rejoin_automatically": True}))
     account = fleet.credentials.replication
     password = tmp_path / "replication"
     password.write_text(account.password)
     settings = {
-        "PRIMACY_RECOVERY_PLANNING_POLICY_FILE": str(policy),
         "PRIMACY_RECOVERY_REPLICATION_USER": account.user,
         "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(password),
     }
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
         await suite.settled(fleet)
+        await suite.set_policy(rejoin_automatically=True)
         first = await replica_that_has_most_is_lost(suite, fleet)
         await former_primary_with_more_stays_apart(suite, fleet)
         second = await former_primary_with_nothing_of_its_own_rejoins(suite, fleet, first)

@@ -26,7 +26,7 @@ from services.recovery.ports import (
     RecoveryLease,
     SideEffectHandlers,
 )
-from services.shared.registry.policy import Defaults
+from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import StaleFencingToken
 from services.shared.topology.key import InstanceKey
@@ -270,7 +270,7 @@ def recovery_node(
     consensus: Consensus,
     executor: Executor,
     *,
-    defaults: Defaults | None = None,
+    mode: Mode = Mode.ACT,
     drain_timeout: timedelta = timedelta(seconds=10),
     audit: Audit = lambda stop: None,
     planning: PlanningPolicy = DEFAULT_POLICY,
@@ -280,7 +280,7 @@ def recovery_node(
     return RecoveryNode(
         "node1",
         state,
-        Policies(state, defaults or Defaults(), planning),
+        Policies(state, replace(planning, mode=mode)),
         HeldLease(lease) if isinstance(lease, FakeLease) else lease,
         consensus,
         executor,

@@ -14,7 +14,6 @@ from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node_state import NodeState
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Defaults, Mode
 from tests.support.eventually import eventually
 from tests.support.recovery.fakes import FakeLease, recovery_node
 from tests.support.recovery.lab_world import LabWorld
@@ -43,7 +42,6 @@ class LabNode:
                 FakeLease(7),
                 lab.consensus,
                 lab.executor,
-                defaults=Defaults(Mode.ACT),
                 drain_timeout=drain_timeout,
                 audit=lab.stops.append,
                 planning=planning,

@@ -29,7 +29,6 @@ from services.recovery.policy import Policies
 from services.recovery.runner import RecoveryRunner
 from services.recovery.wire.downtimes import LostDowntimes
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.registry.policy import Defaults
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -202,7 +201,7 @@ class LabWorld:
 
     @property
     def _lost(self) -> LostDowntimes:
-        return LostDowntimes(self.consensus, NodeState(), timedelta(days=1), lambda: True)
+        return LostDowntimes(self.consensus, NodeState(), lambda _: timedelta(days=1), lambda: True)
 
     async def recover(self, token: int = 7, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
         """Carry out the recovery of the primary, which does not respond any more."""
@@ -267,7 +266,7 @@ class _AllAllowed(Policies):
     """Allows everything, and knows the topology of a world as it was last seen."""
 
     def __init__(self, world: LabWorld) -> None:
-        super().__init__(NodeState(), Defaults())
+        super().__init__(NodeState())
         self._world = world
 
     def topology(self) -> TopologySnapshot:

@@ -19,7 +19,7 @@ from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node_state import NodeState
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Defaults, Mode
+from services.shared.registry.policy import Mode
 from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
@@ -82,7 +82,7 @@ class Node:
                 self.lease,
                 machine or self.consensus,
                 self.executor,
-                defaults=Defaults(policy),
+                mode=policy,
                 drain_timeout=timedelta(seconds=1),
                 audit=self.stops.append,
                 planning=planning,

@@ -160,7 +160,7 @@ FINDINGS: Final[Mapping[FindingKind, Example]] = {
         (a_primary(read_only=True), *replicas(_UP)),
         K.READ_ONLY_PRIMARY,
         warnings=(W.READ_ONLY_PRIMARY,),
-        settings={"recover_non_writeable_primary": True},
+        settings={"recover_read_only_primary": True},
     ),
     K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: Example(alive(_OFF), K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING),
     K.PRIMARY_SINGLE_REPLICA_DEAD: Example(alive(_GONE), K.PRIMARY_SINGLE_REPLICA_DEAD),

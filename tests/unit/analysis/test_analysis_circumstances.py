@@ -285,5 +285,5 @@ def test_unknown_semi_sync_facts_find_nothing(missing: str) -> None:
 
 @pytest.mark.parametrize(("read_only", "kind"), [(True, K.READ_ONLY_PRIMARY), (None, K.NO_PROBLEM)])
 def test_read_only_must_be_known(read_only: bool | None, kind: FindingKind) -> None:
-    limits = AnalysisLimits(recover_non_writeable_primary=True)
+    limits = AnalysisLimits(recover_read_only_primary=True)
     assert verdict(a_primary(read_only=read_only), [a_replica(1)], limits) is kind

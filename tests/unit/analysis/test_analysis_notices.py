@@ -13,7 +13,7 @@ from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severi
 from services.analysis.core.notices import CHECKS, Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterContext
-from services.shared.registry.policy import Observer, ObserverStanding
+from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.topology.channel import ApplierWorker, ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, Problem, PromotionRule
 from services.shared.topology.key import InstanceKey

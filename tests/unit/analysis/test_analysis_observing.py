@@ -18,7 +18,7 @@ from services.analysis.core.model import (
     TopologyDelta,
     VerdictChanges,
 )
-from services.shared.registry.policy import ObserverStanding
+from services.shared.registry.observers import ObserverStanding
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
 
 K = FindingKind

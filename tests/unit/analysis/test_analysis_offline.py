@@ -166,7 +166,7 @@ def test_settings_may_have_the_names_orchestrator_gives_them() -> None:
         lag=timedelta(seconds=30),
         locked_semi_sync=timedelta(),
         enforce_exact_semi_sync_replicas=True,
-        recover_non_writeable_primary=True,
+        recover_read_only_primary=True,
         reduce=False,
         ignored_hosts=("^backup",),
     )

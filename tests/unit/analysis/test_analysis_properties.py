@@ -37,7 +37,7 @@ from tests.unit.analysis.builders import (
 )
 
 K = FindingKind
-LIMITS = AnalysisLimits(enforce_exact_semi_sync_replicas=True, recover_non_writeable_primary=True)
+LIMITS = AnalysisLimits(enforce_exact_semi_sync_replicas=True, recover_read_only_primary=True)
 UNKNOWN_OR = st.none() | st.booleans()
 SEMI_SYNC = st.builds(
     SemiSync,

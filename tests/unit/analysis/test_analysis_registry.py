@@ -15,7 +15,15 @@ from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.policy import Mode, WithoutObservers
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
-from tests.support.registry_items import downtime_item, maintenance_item, policy_item, rule_item, setting_item, written
+from tests.support.registry_items import (
+    downtime_item,
+    maintenance_item,
+    policy_item,
+    registry_of,
+    rule_item,
+    setting_item,
+    written,
+)
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
 
 K = FindingKind
@@ -101,13 +109,14 @@ def test_a_promotion_rule_reaches_the_advice(analyst: Analyst) -> None:
     assert [each.kind for each in healthy.notices(at(3))] == [NoticeKind.REPLICA_UNFIT]
 
 
-def test_settings_of_the_group_hold_at_once_and_give_way_again() -> None:
+@pytest.mark.parametrize("scope", [FLEET, CLUSTER], ids=str)
+def test_policy_enables_a_finding_in_its_scope_only(scope: Scope) -> None:
     analyst = Analyst(AnalysisLimits())
     analyst.take(a_topology(a_primary(read_only=True), a_replica(1), a_replica(2)), at(2))
     assert [finding.kind for finding in analyst.findings()] == [K.NO_PROBLEM]
-    analyst.take_registry(settings(recover_non_writeable_primary="true"), at(3))
+    analyst.take_registry(registry_of(policy_item(scope, recover_read_only_primary=True)), at(3))
     assert [finding.kind for finding in analyst.findings()] == [K.READ_ONLY_PRIMARY]
-    analyst.take_registry(Registry(), at(4))
+    analyst.take_registry(registry_of(policy_item(Scope("other"), recover_read_only_primary=True)), at(4))
     assert [finding.kind for finding in analyst.findings()] == [K.NO_PROBLEM]
 
 
@@ -116,8 +125,6 @@ def test_settings_of_the_group_hold_at_once_and_give_way_again() -> None:
     [
         ("reasonable_replication_lag", "15s", "lag", timedelta(seconds=15)),
         ("reasonable_locked_semi_sync", "1m", "locked_semi_sync", timedelta(seconds=60)),
-        ("enforce_exact_semi_sync_replicas", "on", "enforce_exact_semi_sync_replicas", True),
-        ("recover_non_writeable_primary", "true", "recover_non_writeable_primary", True),
         ("reduce_analysis_count", "off", "reduce", False),
         ("recovery_ignore_hostname_filters", '["^backup"]', "ignored_hosts", ("^backup",)),
     ],

@@ -21,7 +21,7 @@ K = FindingKind
 WAITING = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=1, clients=0)
 CROWDED = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=1, clients=2)
 EXACT = AnalysisLimits(enforce_exact_semi_sync_replicas=True)
-WRITEABLE = AnalysisLimits(recover_non_writeable_primary=True)
+WRITEABLE = AnalysisLimits(recover_read_only_primary=True)
 STILL = timedelta(seconds=11)
 
 
@@ -289,7 +289,7 @@ def grid() -> list[InstanceFacts]:
         for semi_sync, standstill in (SEMI_SYNC if role in ({}, {"primary": False}, {"group": True}) else SEMI_SYNC[:2])
         for limits in (
             AnalysisLimits(),
-            AnalysisLimits(enforce_exact_semi_sync_replicas=True, recover_non_writeable_primary=True),
+            AnalysisLimits(enforce_exact_semi_sync_replicas=True, recover_read_only_primary=True),
         )
     ]
 

@@ -14,8 +14,6 @@ def test_defaults_are_those_of_the_reference() -> None:
     assert AnalysisSettings(_env_file=None).limits == AnalysisLimits(  # type: ignore[call-arg]
         lag=timedelta(seconds=10),
         locked_semi_sync=None,
-        enforce_exact_semi_sync_replicas=False,
-        recover_non_writeable_primary=False,
     )
 
 
@@ -33,7 +31,5 @@ def test_knobs_reach_the_rules() -> None:
     settings = AnalysisSettings(
         reasonable_replication_lag="3s",  # type: ignore[arg-type]
         reasonable_locked_semi_sync="1500ms",  # type: ignore[arg-type]
-        enforce_exact_semi_sync_replicas=True,
-        recover_non_writeable_primary=True,
     )
     assert settings.limits == AnalysisLimits(timedelta(seconds=3), timedelta(seconds=1.5), True, True)

@@ -17,9 +17,9 @@ from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrima
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import PlanningPolicy, RejoinExtra
+from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Mode, RejoinExtra
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading

@@ -14,15 +14,8 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, F
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import FLEET, Registry, Scope
-from services.shared.registry.policy import (
-    Defaults,
-    Mode,
-    Observation,
-    Observer,
-    ObserverStanding,
-    WithoutObservers,
-    effective_policy,
-)
+from services.shared.registry.observers import Observation, Observer, ObserverStanding
+from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
 from tests.support.recovery.topologies import CLUSTER, NOW, P, key
 from tests.support.registry_items import downtime_item, maintenance_item, policy_item, setting_item, written
 
@@ -32,8 +25,8 @@ FINDING: Final = Finding(
 LEADS: Final = ConsensusLeader("node1", "n1:14053", local=True)
 FOLLOWS: Final = ConsensusLeader("node2", "n2:14053")
 HOUR: Final = timedelta(hours=1)
-POLICY: Final = effective_policy({}, Defaults(), CLUSTER)
-OBSERVE: Final = effective_policy({}, Defaults(Mode.OBSERVE), CLUSTER)
+POLICY: Final = effective_policy({}, Policy(), CLUSTER)
+OBSERVE: Final = effective_policy({}, Policy(Mode.OBSERVE), CLUSTER)
 
 
 def record(
@@ -64,7 +57,7 @@ def test_nothing_blocks_a_dead_primary_for_the_leader() -> None:
 def test_a_policy_that_acts_without_observers_lets_pass_and_what_was_seen_is_told() -> None:
     act = policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.ACT)
     finding = replace(FINDING, observation=ALONE)
-    facts = seen(policy=effective_policy({FLEET: act}, Defaults(), CLUSTER))
+    facts = seen(policy=effective_policy({FLEET: act}, Policy(), CLUSTER))
     assert first_blocker(finding, facts) is None
     told = {gate.name: gate.said for gate in passed_gates(finding, facts)}
     assert told["observers"] == "seen by node1 agrees, node2 differs, node3 silent"
@@ -93,7 +86,7 @@ SEES, ELSE, QUIET = (
 ALONE: Final = Observation((SEES, ELSE, QUIET))
 EARLY: Final = Observation((SEES, QUIET, QUIET), waiting=True)
 TWO: Final = effective_policy(
-    {FLEET: policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)}, Defaults(), CLUSTER
+    {FLEET: policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)}, Policy(), CLUSTER
 )
 BLOCKED = [
     pytest.param({}, {"leadership": FOLLOWS}, BlockerKind.NOT_LEADER, id="follower"),
@@ -192,7 +185,7 @@ def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
     policy = policy_item(Scope(CLUSTER), Mode.ADVISE, expire_time=IN_AN_HOUR, by=ADA)
     registry = Registry(policies={Scope(CLUSTER): policy})
     blocked = first_blocker(
-        FINDING, seen(registry=registry, policy=effective_policy(registry.policies, Defaults(), CLUSTER, P))
+        FINDING, seen(registry=registry, policy=effective_policy(registry.policies, Policy(), CLUSTER, P))
     )
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (BlockerKind.POLICY, IN_AN_HOUR, "ada")

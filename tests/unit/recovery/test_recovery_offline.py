@@ -43,7 +43,7 @@ POLICIES = [
         "PLAN_REFUSAL_VETO",
         id="veto",
     ),
-    pytest.param({"durability": "DURABILITY_LOSSLESS"}, [], 1, None, "PLAN_REFUSAL_VETO", id="durability"),
+    pytest.param({"loss_rule": "LOSS_RULE_LOSSLESS"}, [], 1, None, "PLAN_REFUSAL_VETO", id="durability"),
     pytest.param({}, ["--kind", "forced-takeover", "--target", "b:3306"], 0, "b", "", id="takeover"),
     pytest.param({}, ["--kind", "switchover", "--target", "b"], 1, None, "PLAN_REFUSAL_PRIMARY_NOT_HEALTHY", id="kind"),
 ]
@@ -94,8 +94,8 @@ WRONG = [
     ),
     pytest.param(
         '"prevent_cross_region": false',
-        '"fail_promotion_if_applier_behind": true, "delay_promotion_if_applier_behind": true',
-        "policy.delay_promotion_if_applier_behind",
+        '"max_lost_transactions": 5',
+        "policy.max_lost_transactions",
         id="contradiction",
     ),
     pytest.param('"server_id": 1,', '"server_id": "one",', "instances[2].server_id", id="number"),

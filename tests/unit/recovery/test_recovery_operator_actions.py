@@ -10,10 +10,9 @@ from primacy.recovery.v1 import policy_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.model.recovery import RecoverySelection
-from services.recovery.messages import convert
 from services.recovery.server import RecoveryServicer
 from services.shared.registry.items import FLEET, Scope
-from services.shared.registry.policy import LossRule, Mode
+from services.shared.registry.policy import LossRule, Mode, policy_to_proto
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from tests.support.recovery.node import Node, dead_primary
 from tests.support.recovery.topologies import CLUSTER, P
@@ -62,9 +61,7 @@ async def test_policy_that_was_set_is_told_with_what_holds_now() -> None:
     answer = await RecoveryServicer(node.app).SetPolicy(request, None)
     assert node.consensus.policies == {REQUEST: policy_item(Scope(CLUSTER), Mode.ADVISE, by=written("ada", "careful"))}
     assert answer.effective.mode == registry_pb2.Policy.MODE_ADVISE
-    assert answer.effective.mode_source.cluster_id == CLUSTER
     assert answer.effective.loss_rule == registry_pb2.Policy.LOSS_RULE_AVAILABILITY_FIRST
-    assert answer.effective.loss_rule_source.WhichOneof("scope") is None
 
 
 async def test_policy_needs_a_scope_an_owner_and_a_known_cluster() -> None:
@@ -88,9 +85,9 @@ async def test_standing_of_an_instance_names_each_source_and_the_fleets_switches
         setting_item("recoveries", "off", ADA),
     )
     told = await RecoveryServicer(node.app).GetPolicy(pb.GetPolicyRequest(instance=P_ENDPOINT), None)
-    assert told.effective.mode_source.instance == P_ENDPOINT
-    assert (told.effective.max_lost_transactions, told.effective.loss_rule_source.fleet) == (3, True)
-    assert told.effective.loss_rule_source.written.owner == "ada"
+    assert told.sources["mode"].instance == P_ENDPOINT
+    assert (told.effective.max_lost_transactions, told.sources["loss_rule"].fleet) == (3, True)
+    assert told.sources["loss_rule"].written.owner == "ada"
     assert (told.recoveries_on, told.recoveries_off_by.reason) == (False, "careful")
     assert (told.brake.count, told.brake.HasField("paused_until_time")) == (10, False)
-    assert convert.effective_to_proto(node.app.node.policies.policy()).mode == registry_pb2.Policy.MODE_OBSERVE
+    assert policy_to_proto(node.app.node.policies.policy()).mode == registry_pb2.Policy.MODE_OBSERVE

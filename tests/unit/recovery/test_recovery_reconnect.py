@@ -18,7 +18,7 @@ from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.situation import Situation
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Defaults, effective_policy
+from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Journal, drive
@@ -102,7 +102,7 @@ def restarted(ago: timedelta, *, number: int = 1, failed: Any = P, replicas: tup
 
 
 def ask(finding: Finding, *records: Record, registry: Registry | None = None) -> BlockerKind | None:
-    policy = effective_policy({}, Defaults(), CLUSTER)
+    policy = effective_policy({}, Policy(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
     seen = GateContext(leads, True, policy, records, NOW, registry=registry or Registry())
     blocked = first_blocker(finding, seen)

@@ -9,8 +9,9 @@ import pytest
 from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.returned_server import MAX_INJECTED
-from services.recovery.core.policy import PlanningPolicy, RejoinExtra
+from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

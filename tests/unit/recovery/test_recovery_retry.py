@@ -21,7 +21,7 @@ from services.recovery.core.gates.registry_gates import Brake, Closed, GateConte
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.shared.registry.policy import Defaults, effective_policy
+from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Problem, PromotionRule
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, key, primary, replica, snapshot
@@ -40,7 +40,7 @@ def failed(closed_ago: timedelta, state: RecoveryState = RecoveryState.FAILED, *
 
 
 def ask(*records: Record, finding: Finding = FINDING, **facts: Any) -> Closed | None:
-    policy = effective_policy({}, Defaults(), CLUSTER)
+    policy = effective_policy({}, Policy(), CLUSTER)
     return last_attempt(finding, replace(GateContext(ConsensusLeader(), True, policy, records, NOW), **facts))
 
 

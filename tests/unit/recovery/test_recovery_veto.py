@@ -11,11 +11,9 @@ import pytest
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.promotion_choice import loss_veto
-from services.recovery.core.policy import PlanningPolicy, contradictions
-from services.recovery.offline import read_policy
+from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import PromotionRule
-from services.shared.topology.snapshot_file import SnapshotFileError
 from tests.support.recovery.topologies import ACKER, READ, SEEN, SEMI_SYNC, entry, key, planned, primary, replica
 
 MINUTE = timedelta(minutes=1)
@@ -94,37 +92,6 @@ def test_higher_version_may_feed_when_policy_allows_it() -> None:
     assert planned(*servers, lower, policy=PlanningPolicy(lower_replica_version_allowed=True)).lost_replicas == ()
 
 
-CONTRADICTIONS = [
-    pytest.param(PlanningPolicy(), [], id="defaults"),
-    pytest.param(
-        PlanningPolicy(fail_promotion_if_applier_behind=True, delay_promotion_if_applier_behind=True),
-        ["delay_promotion_if_applier_behind"],
-        id="both fail and wait",
-    ),
-    pytest.param(PlanningPolicy(promotion_ignore_hosts=("[",)), ["promotion_ignore_hosts"], id="no pattern"),
-    pytest.param(PlanningPolicy(promotion_ignore_hosts=("",)), ["promotion_ignore_hosts"], id="empty pattern"),
-    pytest.param(PlanningPolicy(fail_promotion_on_lag=timedelta()), ["fail_promotion_on_lag"], id="no lag at all"),
-    pytest.param(
-        PlanningPolicy(reasonable_maintenance_lag=-MINUTE), ["reasonable_maintenance_lag"], id="less than nothing"
-    ),
-]
-
-
-@pytest.mark.parametrize(("policy", "fields"), CONTRADICTIONS)
-def test_contradictory_policy_is_named(policy: PlanningPolicy, fields: list[str]) -> None:
-    assert [field for field, _ in contradictions(policy)] == fields
-
-
-def test_policy_file_is_read_or_named_by_field_and_line() -> None:
-    policy = read_policy('{"prevent_cross_region": true, "fail_promotion_on_lag": "90s"}')
-    assert policy == PlanningPolicy(prevent_cross_region=True, fail_promotion_on_lag=timedelta(seconds=90))
-    assert read_policy("{}") == PlanningPolicy()
-    with pytest.raises(SnapshotFileError, match="line 2: promotion_ignore_hosts"):
-        read_policy('{"prevent_cross_region": true,\n"promotion_ignore_hosts": ["["]}')
-    with pytest.raises(SnapshotFileError, match="line 1: nonsense"):
-        read_policy('{"nonsense": 1}')
-
-
 @pytest.mark.parametrize(
     ("loss", "refused"),
     [
@@ -138,4 +105,3 @@ def test_policy_file_is_read_or_named_by_field_and_line() -> None:
 def test_bound_of_a_loss_is_a_number_of_transactions(loss: Loss, refused: bool) -> None:
     forbidden = loss_veto(loss, PlanningPolicy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
     assert (forbidden is not None) is refused
-    assert [field for field, _ in contradictions(PlanningPolicy(max_lost_transactions=5))] == ["max_lost_transactions"]

@@ -9,53 +9,65 @@ import pytest
 from primacy.consensus.v1 import registry_pb2
 
 from services.shared.registry.items import FLEET, Scope
-from services.shared.registry.policy import Defaults, LossRule, Mode, effective_policy
+from services.shared.registry.policy import (
+    FIELDS,
+    LossRule,
+    Mode,
+    Policy,
+    effective_policy,
+    invalid_fields,
+    policy_to_proto,
+    stored_policy,
+    values_of,
+)
 from services.shared.topology.key import InstanceKey
 from tests.support.registry_items import policy_item, written
 
 DB1: Final = InstanceKey("db1", 3306)
 C1: Final = Scope("c1")
 ADA: Final = written("ada", "careful")
-WHOLE: Final = policy_item(FLEET, Mode.ADVISE, LossRule.BOUNDED, 5, True, block_period=timedelta(minutes=1))
+WHOLE: Final = policy_item(
+    FLEET, Mode.ADVISE, LossRule.BOUNDED, 5, fence_required=True, block_period=timedelta(minutes=1)
+)
 
 
-def policies(*found: registry_pb2.Policy) -> dict[Scope, registry_pb2.Policy]:
-    return {Scope.of(each): each for each in found}
+def policies(*stored: registry_pb2.Policy) -> dict[Scope, registry_pb2.Policy]:
+    return {Scope.of(item): item for item in stored}
 
 
 def test_default_is_to_act_with_availability_first_and_an_hour_between_promotions() -> None:
-    held = effective_policy({}, Defaults(), "c1", DB1)
-    assert (held.mode.value, held.loss_rule.value) == (Mode.ACT, LossRule.AVAILABILITY_FIRST)
-    assert (held.fence_required.value, held.block_period.value) == (False, timedelta(hours=1))
-    assert held.mode.scope is None
-    assert held.mode.source == "the default"
+    policy = effective_policy({}, Policy(), "c1", DB1)
+    assert (policy.mode, policy.loss_rule) == (Mode.ACT, LossRule.AVAILABILITY_FIRST)
+    assert (policy.fence_required, policy.block_period) == (False, timedelta(hours=1))
+    assert policy.scope_of("mode") is None
+    assert policy.source_of("mode") == "the default"
 
 
 def test_narrower_policy_says_what_differs_and_the_wider_one_holds_where_it_is_silent() -> None:
-    held = effective_policy(policies(WHOLE, policy_item(C1, Mode.ACT, by=ADA)), Defaults(), "c1")
-    assert (held.mode.value, held.mode.scope) == (Mode.ACT, C1)
-    assert held.mode.source == "the policy of cluster c1, set by ada (careful)"
-    assert (held.loss_rule.value, held.max_lost_transactions.value, held.loss_rule.scope) == (
+    policy = effective_policy(policies(WHOLE, policy_item(C1, Mode.ACT, by=ADA)), Policy(), "c1")
+    assert (policy.mode, policy.scope_of("mode")) == (Mode.ACT, C1)
+    assert policy.source_of("mode") == "the policy of cluster c1, set by ada (careful)"
+    assert (policy.loss_rule, policy.max_lost_transactions, policy.scope_of("loss_rule")) == (
         LossRule.BOUNDED,
         5,
         FLEET,
     )
-    assert held.fence_required.value is True
+    assert policy.fence_required is True
 
 
 def test_loss_rule_of_a_cluster_leaves_no_bound_of_the_fleet() -> None:
-    held = effective_policy(policies(WHOLE, policy_item(C1, loss_rule=LossRule.LOSSLESS)), Defaults(), "c1")
-    assert (held.loss_rule.value, held.max_lost_transactions.value) == (LossRule.LOSSLESS, None)
+    policy = effective_policy(policies(WHOLE, policy_item(C1, loss_rule=LossRule.LOSSLESS)), Policy(), "c1")
+    assert (policy.loss_rule, policy.max_lost_transactions) == (LossRule.LOSSLESS, None)
 
 
 def test_mode_of_an_instance_is_its_own() -> None:
-    found = policies(WHOLE, policy_item(C1, Mode.ACT), policy_item(Scope(instance=DB1), Mode.OBSERVE))
-    assert effective_policy(found, Defaults(), "c1", DB1).mode.value is Mode.OBSERVE
-    assert effective_policy(found, Defaults(), "c1").mode.value is Mode.ACT
+    stored = policies(WHOLE, policy_item(C1, Mode.ACT), policy_item(Scope(instance=DB1), Mode.OBSERVE))
+    assert effective_policy(stored, Policy(), "c1", DB1).mode is Mode.OBSERVE
+    assert effective_policy(stored, Policy(), "c1").mode is Mode.ACT
 
 
 @pytest.mark.parametrize(
-    ("limit", "said", "holds"),
+    ("limit", "mode", "holds"),
     [
         pytest.param(Mode.OBSERVE, Mode.ACT, Mode.OBSERVE, id="a node told to observe observes"),
         pytest.param(Mode.ACT, Mode.OBSERVE, Mode.OBSERVE, id="a policy may say less"),
@@ -63,13 +75,47 @@ def test_mode_of_an_instance_is_its_own() -> None:
         pytest.param(Mode.ADVISE, Mode.OBSERVE, Mode.OBSERVE, id="the less of the two"),
     ],
 )
-def test_no_policy_goes_beyond_what_the_node_was_started_with(limit: Mode, said: Any, holds: Mode) -> None:
-    found = policies(policy_item(FLEET, said))
-    assert effective_policy(found, Defaults(limit=limit), "c1", DB1).mode.value is holds
+def test_no_policy_goes_beyond_what_the_node_was_started_with(limit: Mode, mode: Any, holds: Mode) -> None:
+    stored = policies(policy_item(FLEET, mode))
+    assert effective_policy(stored, Policy(mode=limit), "c1", DB1).mode is holds
 
 
 def test_bound_goes_with_the_loss_rule_of_whoever_says_it() -> None:
-    started = Defaults(loss_rule=LossRule.BOUNDED, max_lost_transactions=9)
-    assert effective_policy({}, started, "c1").max_lost_transactions.value == 9
+    started = Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=9)
+    assert effective_policy({}, started, "c1").max_lost_transactions == 9
     lossless = policies(policy_item(FLEET, loss_rule=LossRule.LOSSLESS))
-    assert effective_policy(lossless, started, "c1").max_lost_transactions.value is None
+    assert effective_policy(lossless, started, "c1").max_lost_transactions is None
+
+
+def test_false_and_zero_override_a_wider_scope() -> None:
+    stored = policies(
+        policy_item(FLEET, prevent_cross_region=True, promotion_ignore_hosts=("^backup",)),
+        policy_item(C1, prevent_cross_region=False, replica_wait=timedelta()),
+    )
+    expected = Policy(promotion_ignore_hosts=("^backup",), replica_wait=timedelta())
+    assert effective_policy(stored, Policy(), "c1") == expected
+
+
+def test_every_field_can_be_set_to_its_default() -> None:
+    with_default = {name for name, field in FIELDS.items() if field.default not in (None, ())}
+    assert values_of(policy_to_proto(Policy())).keys() >= with_default
+
+
+def test_mode_of_a_later_version_is_inherited() -> None:
+    later = registry_pb2.Policy(cluster_id="c1", mode=registry_pb2.Policy.Mode.ValueType(99))
+    assert effective_policy(policies(WHOLE, later), Policy(), "c1").mode is Mode.ADVISE
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("promotion_ignore_hosts", ("[",)),
+        ("promotion_ignore_hosts", ("",)),
+        ("fail_promotion_on_lag", timedelta()),
+        ("replica_wait", timedelta(seconds=-1)),
+        ("lost_downtime", timedelta(days=367)),
+        ("min_observers", 0),
+    ],
+)
+def test_invalid_value_is_named(name: str, value: object) -> None:
+    assert [field for field, _ in invalid_fields(stored_policy(**{name: value}))] == [name]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.registry.policy import KNOWN, objection_to
+from services.shared.registry.settings import KNOWN, objection_to
 
 
 @pytest.mark.parametrize(
@@ -17,8 +17,6 @@ from services.shared.registry.policy import KNOWN, objection_to
         ("audit.keep", "365d"),
         ("analysis.reasonable_replication_lag", "1.5s"),
         ("analysis.reasonable_locked_semi_sync", "24h"),
-        ("analysis.enforce_exact_semi_sync_replicas", "true"),
-        ("analysis.recover_non_writeable_primary", "off"),
         ("analysis.reduce_analysis_count", "FALSE"),
         ("analysis.recovery_ignore_hostname_filters", '["^backup"]'),
     ],
@@ -46,7 +44,7 @@ def test_another_name_is_refused_with_the_nearest(name: str, hint: str) -> None:
     objection = objection_to(name, "off")
     assert objection is not None
     assert objection.about_name
-    assert hint in objection.said
+    assert hint in objection.reason
 
 
 @pytest.mark.parametrize(

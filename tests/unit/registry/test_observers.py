@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.registry.policy import Observation, Observer, ObserverStanding, WithoutObservers
+from services.shared.registry.observers import Observation, Observer, ObserverStanding
+from services.shared.registry.policy import WithoutObservers
 
 A, D, B, S = ObserverStanding.AGREES, ObserverStanding.DIFFERS, ObserverStanding.BLIND, ObserverStanding.SILENT
 ACT, WAIT = WithoutObservers.ACT, WithoutObservers.WAIT

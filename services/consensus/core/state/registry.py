@@ -30,6 +30,7 @@ from services.consensus.core.errors import (
 )
 from services.consensus.core.state.commands import PutItem, RegisterRecovery, RegistryCommand, RemoveItem
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
+from services.shared.registry.policy import values_of
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.mapping import milliseconds_to_time
 
@@ -161,8 +162,7 @@ def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | 
 def _problem(policy: pb.Policy) -> tuple[str, str] | None:
     """Return the field that contradicts another one of the same policy, and why."""
     has_bound, has_observers = policy.HasField("max_lost_transactions"), policy.HasField("min_observers")
-    for_cluster = policy.loss_rule or has_bound or policy.HasField("fence_required") or has_observers
-    if policy.HasField("instance") and (for_cluster or policy.HasField("block_period")):
+    if policy.HasField("instance") and values_of(policy).keys() - {"mode"}:
         return "scope", "the policy of an instance has only a mode; set the rest for its cluster"
     if (policy.loss_rule == pb.Policy.LOSS_RULE_BOUNDED) != has_bound:
         return "max_lost_transactions", "belongs to the loss rule `bounded`, which requires it"

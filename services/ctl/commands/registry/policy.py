@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import enum
-from typing import Annotated
+import inspect
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Annotated, Any, Final, get_args, get_type_hints
 
 import typer
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.recovery.v1 import policy_pb2
 
 from services.ctl.arguments import names_instance, parse_endpoint, parse_optional_span
-from services.ctl.client import RECOVERY
+from services.ctl.client import RECOVERY, REGISTRY
 from services.ctl.commands.registry.requests import (
     Author,
     ExpiryOption,
@@ -18,11 +21,22 @@ from services.ctl.commands.registry.requests import (
     FreshOption,
     WhyOption,
     item_command,
+    set_subject,
     write,
 )
+from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command
 from services.ctl.views.registry import standing_lines
-from services.shared.registry.policy import Mode, WithoutObservers
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import (
+    FIELDS,
+    Policy,
+    option_name,
+    stored_policy,
+    value_text,
+    values_of,
+)
+from services.shared.runtime.values import parse_duration
 
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its id, alias or any member), or HOST:PORT.")
@@ -32,57 +46,83 @@ app = typer.Typer(
 )
 
 
-class LossChoice(enum.StrEnum):
-    """How much a failover may lose."""
+_TYPES: Final = {name: (get_args(hint) or (hint,))[0] for name, hint in get_type_hints(Policy).items()}
+"""The type of each field of the policy, or of its elements."""
 
-    LOSSLESS = "lossless"
-    BOUNDED = "bounded"
-    AVAILABILITY_FIRST = "availability-first"
+
+def _duration(text: str) -> timedelta:
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        raise CtlError(str(error), Exit.USAGE) from None
+
+
+def _option(name: str) -> inspect.Parameter:
+    """Return the option that sets a field of the policy."""
+    kind, flag = _TYPES[name], f"--{option_name(name)}"
+    details: dict[str, Any] = {}
+    if kind is bool:
+        flag += f"/--no-{option_name(name)}"
+    elif kind is int:
+        details = {"min": 0, "max": 2**32 - 1}
+    elif kind is timedelta:
+        details = {"metavar": "DURATION", "parser": _duration}
+    elif kind is str:
+        kind = list[str]
+    else:
+        kind = enum.StrEnum(kind.__name__, {member.name: value_text(member) for member in kind})
+    annotation: Any = Annotated[kind | None, typer.Option(flag, help=FIELDS[name].metadata["summary"], **details)]
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
+
+
+def _with_policy_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Declare one option per field of the policy in place of the `**` parameter of a command."""
+    *parameters, _ = inspect.signature(function, eval_str=True).parameters.values()
+    vars(function)["__signature__"] = inspect.Signature([*parameters, *map(_option, FIELDS)])
+    return function
 
 
 @command(app, "set")
+@_with_policy_options
 async def set_policy(
     by: Author,
     session: CommandSession,
     scope: ScopeArgument,
     reason: WhyOption,
-    mode: Annotated[Mode | None, typer.Option(help="What automatic recovery may do.")] = None,
-    loss: Annotated[LossChoice | None, typer.Option(help="How much a failover may lose.")] = None,
-    max_lost: Annotated[
-        int | None, typer.Option(min=0, help="Maximum number of lost transactions for `bounded`.")
-    ] = None,
-    fence: Annotated[
-        bool | None,
-        typer.Option("--fence/--no-fence", help="Whether the former primary must be fenced before a promotion."),
-    ] = None,
-    observers: Annotated[int | None, typer.Option(min=1, help="Number of nodes that must find a primary dead.")] = None,
-    without: Annotated[WithoutObservers | None, typer.Option(help="What to do if fewer nodes do.")] = None,
-    block_period: Annotated[
-        str,
-        typer.Option(
-            metavar="DURATION", help="Time after a promotion during which no other automatic promotion starts."
-        ),
-    ] = "",
+    replace: Annotated[bool, typer.Option("--replace", help="Remove all other fields from the scope.")] = False,
     span: ExpiryOption = "",
     force: ForceOption = False,
+    **options: Any,
 ) -> None:
-    """Set the policy of a scope, replacing an existing one. Omitted parts are inherited from the wider scope.
+    """Set fields of the policy of a scope, and keep its others. Fields that it does not set are inherited.
 
     Exit code 2 if the policy contradicts itself or related policies.
     """
-    policy = pb.Policy(
-        mode=pb.Policy.Mode.Value(f"MODE_{mode.name if mode else 'UNSPECIFIED'}"),
-        loss_rule=pb.Policy.LossRule.Value(f"LOSS_RULE_{loss.name if loss else 'UNSPECIFIED'}"),
-        max_lost_transactions=max_lost,
-        fence_required=fence,
-        min_observers=observers,
-        without_observers=pb.Policy.WithoutObservers.Value(
-            f"WITHOUT_OBSERVERS_{without.name if without else 'UNSPECIFIED'}"
-        ),
-        block_period=parse_optional_span(block_period),
+    values = {
+        name: _TYPES[name][value.name] if isinstance(value, enum.Enum) else value
+        for name, value in options.items()
+        if value is not None
+    }
+    request = pb.SetPolicyRequest(
+        policy=stored_policy(**values), expire_after=parse_optional_span(span), force=force, **by.fields
     )
-    request = pb.SetPolicyRequest(policy=policy, expire_after=parse_optional_span(span), force=force, **by.fields)
-    await write(session, lambda stub: stub.SetPolicy, request, subject=scope)
+    await set_subject(session.suite, request, scope)
+    if values and not replace:
+        await _keep_other_fields(session, request)
+    await write(session, lambda stub: stub.SetPolicy, request)
+
+
+async def _keep_other_fields(session: CommandSession, request: pb.SetPolicyRequest) -> None:
+    """Add the other fields of the scope's policy to a request; raise `CtlError` if that would change their expiry."""
+    newest = pb.ListPoliciesRequest(consistency=pb.READ_CONSISTENCY_LINEARIZABLE)
+    listed = await session.suite.all(REGISTRY, lambda stub: stub.ListPolicies, newest, from_leader=True)
+    current = next((policy for policy in listed.policies if Scope.of(policy) == Scope.of(request.policy)), pb.Policy())
+    changes = values_of(request.policy)
+    others = {name: value for name, value in values_of(current).items() if name not in changes and value is not None}
+    if others and (request.HasField("expire_after") or current.HasField("expire_time")):
+        flags = ", ".join(f"--{option_name(name)}" for name in others)
+        raise CtlError(f"a policy expires as a whole: also give {flags}, or remove them with --replace", Exit.USAGE)
+    request.policy.MergeFrom(stored_policy(**others))
 
 
 @item_command(app, "delete", pb.DeletePolicyRequest)
@@ -103,7 +143,7 @@ async def show_effective(
         typer.Argument(metavar="SCOPE", help="A cluster (its id, alias or any member), or HOST:PORT; default: fleet."),
     ] = "fleet",
 ) -> None:
-    """Show the effective policy of a scope with the source of each part, and the global switch and brake."""
+    """Show the effective policy of a scope with the source of each field, and the global switch and brake."""
     request = policy_pb2.GetPolicyRequest(cluster="" if scope == "fleet" or names_instance(scope) else scope)
     if names_instance(scope):
         request.instance.CopyFrom(parse_endpoint(scope))

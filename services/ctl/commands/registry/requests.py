@@ -92,7 +92,7 @@ async def write(
     """
     try:
         if subject:
-            await _set_subject(session.suite, request, subject)
+            await set_subject(session.suite, request, subject)
         response = await session.suite.leader(REGISTRY.call(method, request))
     except CtlError as error:
         if verb or error.exit_code is not Exit.NOT_FOUND or "instance" not in str(error):
@@ -120,14 +120,14 @@ async def show_list(
     """
     request.consistency = pb.READ_CONSISTENCY_LINEARIZABLE if fresh else pb.READ_CONSISTENCY_LOCAL
     if subject:
-        await _set_subject(session.suite, request, subject)
+        await set_subject(session.suite, request, subject)
     whole = await session.suite.all(REGISTRY, method, request, from_leader=fresh)
     field = whole.DESCRIPTOR.fields[0]
     items = getattr(whole, field.name)
     session.show(lambda: item_lines(field.message_type.name, items), {field.name: items})
 
 
-async def _set_subject(suite: Suite, request: Any, subject: str) -> None:
+async def set_subject(suite: Suite, request: Any, subject: str) -> None:
     """Complete a request with the instance (`host:port`) or cluster that the user named, or raise `CtlError`."""
     known = request.DESCRIPTOR.fields_by_name
     if "cluster_id" in known:

@@ -21,10 +21,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.gates.registry_gates import BY_HAND, Closed, GateContext, moment, span
+from services.recovery.core.gates.registry_gates import BY_HAND, Closed, GateContext, moment
 from services.recovery.core.model.finding import BlockerKind, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.key import InstanceKey
@@ -71,17 +72,16 @@ def _too_recent(
         did: Returns what it did, as the end of a sentence.
         what_comes: What is allowed again afterwards, as the start of a sentence.
     """
-    period = seen.policy.block_period
     for record in seen.records:
         recovery, closed = record.recovery, record.close_time
         if closed is None or not recovery.state.promoted or record.acknowledgement is not None:
             continue
-        until = closed + period.value
+        until = closed + seen.policy.block_period
         if seen.now < until and concerns(recovery):
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
                 f"recovery {recovery.recovery_id} {did(recovery)} at {moment(closed)}; {what_comes} at {moment(until)} "
-                f"(block period: {period.source})",
+                f"(block period: {seen.policy.source_of('block_period')})",
                 f"wait until then, or run `primacy acknowledge {recovery.recovery_id} --comment …`; {BY_HAND}",
                 until,
             )
@@ -94,7 +94,7 @@ def brake(finding: Finding, seen: GateContext) -> Closed | None:
         return None
     return Closed(
         BlockerKind.BRAKE,
-        f"{seen.brake.count} automatic recoveries started within {span(seen.brake.period)}: "
+        f"{seen.brake.count} automatic recoveries started within {value_text(seen.brake.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
         f"wait until then, or run `primacy acknowledge --all --comment …`; {BY_HAND}",
         until,

@@ -23,12 +23,12 @@ from services.recovery.core.gates.registry_gates import (
     observers,
     policy,
     seen_by,
-    span,
     switch,
 )
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.registry.policy import value_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ def _forbidden(_: Finding, seen: GateContext) -> Closed | None:
 
 GATES: Final = (  # The first closed gate is reported.
     RecoveryGate("lease", _lease, lambda _, seen: f"{seen.leadership.leader} is the leader and holds the lease"),
-    RecoveryGate("policy", policy, lambda _, seen: f"{seen.policy.mode.value.value}, by {seen.policy.mode.source}"),
+    RecoveryGate("policy", policy, lambda _, seen: f"{seen.policy.mode.value}, by {seen.policy.source_of('mode')}"),
     RecoveryGate("switch", switch, lambda *_: "automatic recoveries are enabled"),
     RecoveryGate("maintenance", maintenance, lambda *_: "it is not in maintenance"),
     RecoveryGate("downtime", downtime, lambda *_: "it is not in downtime"),
@@ -115,12 +115,14 @@ GATES: Final = (  # The first closed gate is reported.
     RecoveryGate("observers", observers, seen_by),
     RecoveryGate("grace", grace, lambda *_: "the IO threads of its replicas were not restarted recently"),
     RecoveryGate("throttle", throttle, lambda *_: "no IO thread was restarted there recently"),
-    RecoveryGate("flapping", flapping, lambda _, seen: f"no promotion within {span(seen.policy.block_period.value)}"),
+    RecoveryGate("flapping", flapping, lambda _, seen: f"no promotion within {value_text(seen.policy.block_period)}"),
     RecoveryGate(
-        "repetition", repetition, lambda _, seen: f"not repeated within {span(seen.policy.block_period.value)}"
+        "repetition", repetition, lambda _, seen: f"not repeated within {value_text(seen.policy.block_period)}"
     ),
     RecoveryGate(
-        "brake", brake, lambda _, seen: f"fewer than {seen.brake.count} recoveries within {span(seen.brake.period)}"
+        "brake",
+        brake,
+        lambda _, seen: f"fewer than {seen.brake.count} recoveries within {value_text(seen.brake.period)}",
     ),
     RecoveryGate("last_attempt", last_attempt, lambda *_: "no attempt had failed, or the next one was due"),
     RecoveryGate("hooks", _hooks, lambda *_: "no detection hook objected"),

@@ -24,7 +24,7 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, F
 from services.recovery.core.model.recovery import AUTOMATIC, Record
 from services.recovery.core.model.step import RecoveryState
 from services.shared.registry.items import Registry, Scope, author, end_of
-from services.shared.registry.policy import EffectivePolicy, Mode
+from services.shared.registry.policy import FIELDS, Mode, Policy, option_name, value_text
 
 COUNT_SETTING: Final = "brake.recoveries"
 """Setting: maximum number of recoveries, absolute or as a share of the clusters (`40%`); `0` = no brake."""
@@ -123,7 +123,7 @@ class GateContext:
 
     leadership: ConsensusLeader
     lease_live: bool
-    policy: EffectivePolicy
+    policy: Policy
     records: Sequence[Record]
     now: datetime
     superseded: str = ""
@@ -179,18 +179,13 @@ def remedy_of(scope: Scope | None) -> str:
 
 
 def policy(_: Finding, seen: GateContext) -> Closed | None:
-    mode = seen.policy.mode
-    if mode.value is Mode.ACT:
+    mode, source = seen.policy.mode, seen.policy.source_of("mode")
+    if mode is Mode.ACT:
         return None
-    reason = f"the mode is `{mode.value.value}`, from {mode.source}: no server is changed, not even on request"
-    return Closed(
-        BlockerKind.POLICY, reason, remedy_of(mode.scope), _end_of_policy(seen, mode.scope), mode.written.owner
-    )
-
-
-def _end_of_policy(seen: GateContext, scope: Scope | None) -> datetime | None:
-    found = seen.registry.policies.get(scope) if scope is not None else None
-    return found.expire_time.ToDatetime(UTC) if found is not None and found.HasField("expire_time") else None
+    reason = f"the mode is `{mode.value}`, from {source}: no server is changed, not even on request"
+    stored = seen.policy.sources.get("mode", pb.Policy())
+    until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
+    return Closed(BlockerKind.POLICY, reason, remedy_of(seen.policy.scope_of("mode")), until, stored.written.owner)
 
 
 def switch(_: Finding, seen: GateContext) -> Closed | None:
@@ -240,13 +235,13 @@ def _name(scope: Scope) -> str:
 def observers(finding: Finding, seen: GateContext) -> Closed | None:
     if not finding.actionable:
         return None  # No server is promoted for this finding.
-    asked, without = seen.policy.min_observers, seen.policy.without_observers
-    reason = finding.observation.reason_to_wait(asked.value, without.value)
+    reason = finding.observation.reason_to_wait(seen.policy.min_observers, seen.policy.without_observers)
     if not reason:
         return None
     asking_fewer = "`primacy policy set SCOPE --observers N --without act --reason WHY`"
     unblocks = f"wait for the same result on enough nodes; {asking_fewer}; {BY_HAND}"
-    return Closed(BlockerKind.OBSERVERS, reason, unblocks, by=asked.written.owner)
+    stored = seen.policy.sources.get("min_observers", pb.Policy())
+    return Closed(BlockerKind.OBSERVERS, reason, unblocks, by=stored.written.owner)
 
 
 def seen_by(finding: Finding, _: GateContext) -> str:
@@ -254,23 +249,10 @@ def seen_by(finding: Finding, _: GateContext) -> str:
     return f"seen by {finding.observation}" if finding.observation.observers else "no other node was asked"
 
 
-def policy_lines(policy: EffectivePolicy) -> tuple[str, ...]:
-    """Return the effective policy of a cluster, one text per part, with its origin."""
-    bound = policy.max_lost_transactions.value
-    loss = policy.loss_rule.value.value + ("" if bound is None else f", at most {bound} lost")
-    fence = "required before a promotion" if policy.fence_required.value else "if possible"
-    return (
-        f"mode {policy.mode.value.value}: {policy.mode.source}",
-        f"loss rule {loss}: {policy.loss_rule.source}",
-        f"fence {fence}: {policy.fence_required.source}",
-        f"block period {span(policy.block_period.value)}: {policy.block_period.source}",
+def policy_lines(policy: Policy) -> tuple[str, ...]:
+    """Return the mode, the loss rule and every field that a policy sets, each with its source."""
+    return tuple(
+        f"{option_name(name)} {value_text(value)}: {policy.source_of(name)}"
+        for name in FIELDS
+        if (name in ("mode", "loss_rule") or name in policy.sources) and (value := getattr(policy, name)) is not None
     )
-
-
-def span(value: timedelta) -> str:
-    """Return a duration as readable text: `90 s`, `10 min`, `1 h`."""
-    seconds = value.total_seconds()
-    for size, unit in ((3600, "h"), (60, "min")):
-        if seconds >= size and seconds % size == 0:
-            return f"{seconds / size:g} {unit}"
-    return f"{seconds:g} s"

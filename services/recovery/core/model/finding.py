@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.registry.policy import Observation
+from services.shared.registry.observers import Observation
 from services.shared.topology.key import InstanceKey
 
 RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {

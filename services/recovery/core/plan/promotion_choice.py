@@ -328,16 +328,16 @@ def loss_veto(loss: Loss, policy: PlanningPolicy) -> Veto | None:
     lost, limit = loss.transaction_count, policy.max_lost_transactions
     match policy.loss_rule:
         case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
-            return Refusal.LOSS, f"a loss of transactions cannot be excluded ({loss.proof}), and durability is lossless"
+            return Refusal.LOSS, f"a loss of transactions cannot be excluded ({loss.proof}), and loss_rule is lossless"
         case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
             return (
                 Refusal.LOSS,
-                f"the number of lost transactions is not known ({loss.proof}), and durability is bounded",
+                f"the number of lost transactions is not known ({loss.proof}), and loss_rule is bounded",
             )
         case LossRule.BOUNDED if (
             loss.state is LossState.BOUNDED and limit is not None and (lost is None or lost > limit)
         ):
             many = "an unknown number of" if lost is None else lost
-            return Refusal.LOSS, f"{many} transactions would be lost, and durability is bounded to {limit}"
+            return Refusal.LOSS, f"{many} transactions would be lost, and loss_rule is bounded to {limit}"
         case _:
             return None

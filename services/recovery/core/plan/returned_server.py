@@ -36,9 +36,9 @@ from services.recovery.core.plan.positions import executed, missing, purged, sal
 from services.recovery.core.plan.replicate_from import why_not_replicate_from
 from services.recovery.core.plan.situation import Situation, instance_of, silence
 from services.recovery.core.plan.steps import fence_step
-from services.recovery.core.policy import RejoinExtra
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.instance import LOST_IN_RECOVERY, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor

@@ -31,10 +31,10 @@ from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.positions import is_same_classification
 from services.recovery.core.plan.situation import Situation, unreadable
 from services.recovery.core.plan.steps import fence_step, preflight_steps
-from services.recovery.core.policy import RejoinExtra
 from services.recovery.core.workflows.former_primary import classified, left_behind
 from services.recovery.core.workflows.workflow import Actions, Workflow
 from services.shared.mysql.gtid import GtidSet
+from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.key import InstanceKey
 
 

@@ -1,0 +1,110 @@
+"""The names and valid values of the settings in the registry. Pure.
+
+Settings with unknown names are refused when they are written: `recoverys off` would leave automatic recoveries enabled.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final
+
+from services.shared.runtime.values import parse_duration
+
+ANALYSIS: Final = "analysis."
+"""Prefix of settings that override those with which the analysis service was started."""
+AUDIT_KEEP: Final = "audit.keep"
+"""How long the group keeps records of the audit log; at least a day, so that a call that shortens it stays recorded."""
+DEFAULT_AUDIT_KEEP: Final = timedelta(days=90)
+_LONGEST_KEPT: Final = timedelta(days=3650)
+LONGEST: Final = timedelta(days=1)
+"""A replica that lags more than a day counts as lagging in any case."""
+
+
+def _one_of(*words: str) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if text not in words:
+            raise ValueError(f"{text!r} is not one of {', '.join(words)}")
+        return text
+
+    return parse
+
+
+def _matching(pattern: str, expected: str) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if re.fullmatch(pattern, text) is None:
+            raise ValueError(f"{text!r} is not {expected}")
+        return text
+
+    return parse
+
+
+def _switch(text: str) -> bool:
+    words = {"true": True, "on": True, "false": False, "off": False}
+    if text.lower() not in words:
+        raise ValueError(f"{text!r} is not true or false")
+    return words[text.lower()]
+
+
+def _span(text: str) -> timedelta:
+    span = parse_duration(text)
+    if not timedelta() < span <= LONGEST:
+        raise ValueError(f"{text!r} is not above 0s and at most 1d")
+    return span
+
+
+def _keep(text: str) -> timedelta:
+    span = parse_duration(text)
+    if not timedelta(days=1) <= span <= _LONGEST_KEPT:
+        raise ValueError(f"{text!r} is not between 1d and {_LONGEST_KEPT.days}d")
+    return span
+
+
+def _patterns(text: str) -> tuple[str, ...]:
+    patterns = json.loads(text)
+    if not isinstance(patterns, list) or not all(isinstance(pattern, str) for pattern in patterns):
+        raise ValueError(f"{text!r} is not a JSON list of regular expressions")
+    for pattern in patterns:
+        re.compile(pattern)
+    return tuple(patterns)
+
+
+KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
+    "recoveries": _one_of("on", "off"),
+    "brake.recoveries": _matching(
+        r"\d{1,4}|([1-9]\d?|100)%", "a number of recoveries, 0 for no brake, or a share of the clusters such as 40%"
+    ),
+    "brake.period": _matching(r"[1-9]\d{0,7}[smhd]", "a duration with a unit, such as 10m"),
+    AUDIT_KEEP: _keep,
+    f"{ANALYSIS}reasonable_replication_lag": _span,
+    f"{ANALYSIS}reasonable_locked_semi_sync": _span,
+    f"{ANALYSIS}reduce_analysis_count": _switch,
+    f"{ANALYSIS}recovery_ignore_hostname_filters": _patterns,
+}
+"""Parser of each setting; raises `ValueError` or `re.error` for an invalid value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Objection:
+    """Why a setting (or, with `about_name`, its name) is invalid, as part of a sentence."""
+
+    about_name: bool
+    reason: str
+
+
+def objection_to(name: str, value: str) -> Objection | None:
+    """Return why a setting is invalid; None = it is valid."""
+    parse = KNOWN.get(name)
+    if parse is None:
+        nearest = difflib.get_close_matches(name, KNOWN, n=1, cutoff=0.5)
+        hint = f"did you mean {nearest[0]}" if nearest else f"known settings: {', '.join(KNOWN)}"
+        return Objection(about_name=True, reason=f"unknown setting {name!r}; {hint}")
+    try:
+        parse(value)
+    except (ValueError, re.error) as error:
+        return Objection(about_name=False, reason=f"is invalid for {name}: {error}")
+    return None
