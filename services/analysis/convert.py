@@ -27,11 +27,11 @@ from services.analysis.core.model import (
     ConditionTrace,
     Finding,
     FindingChanges,
-    GateTrace,
     PeerMessage,
     PeerVerdict,
     Reported,
     RuleTrace,
+    Suppression,
     TopologyDelta,
     TopologyProgress,
     VerdictChanges,
@@ -257,7 +257,7 @@ def changes_to_proto(
 
 _condition_to_proto = mapping(ConditionTrace, pb.ConditionTrace)[0]
 _rule_to_proto = mapping(RuleTrace, pb.RuleTrace)[0]
-_gate_to_proto = mapping(GateTrace, pb.GateTrace)[0]
+_suppression_to_proto = mapping(Suppression, pb.Suppression)[0]
 _witness_to_proto = mapping(Witness, pb.Witness)[0]
 
 
@@ -277,7 +277,7 @@ def explanation_to_proto(explanation: Explanation, now: datetime) -> pb.Explanat
         finding=reported_to_proto(explanation.finding, now),
         rules=[_rule_to_proto(rule) for rule in explanation.rules],
         warnings=[_warning_trace_to_proto(warning) for warning in explanation.warnings],
-        gates=[_gate_to_proto(gate) for gate in explanation.gates],
+        suppressions=[_suppression_to_proto(suppression) for suppression in explanation.suppressions],
         witnesses=[_witness_to_proto(each) for each in explanation.witnesses],
         subject=instance_to_proto(explanation.subject),
         facts=None if explanation.seen is None else _facts_to_proto(explanation.seen, explanation.downtime_remaining),

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 SituationOf = Callable[[InstanceKey], Situation]
 
-_KEPT: Final = timedelta(seconds=5)
+_PLAN_LIFETIME: Final = timedelta(seconds=5)
 """Longest time that a plan is cached: downtimes and ages change without an event."""
 
 
@@ -35,19 +35,19 @@ class Blockers:
     """
 
     def __init__(
-        self, node_state: NodeState, gate_context: Callable[[Finding], GateContext], begun: SituationOf
+        self, node_state: NodeState, gate_context: Callable[[Finding], GateContext], situation_of: SituationOf
     ) -> None:
         """Create the evaluation.
 
         Args:
             gate_context: Returns the input of the gates for a finding.
-            begun: Returns the situation in which a recovery of a finding would start.
+            situation_of: Returns the situation in which a recovery of a finding would start.
         """
         self._node_state = node_state
         self._gate_context = gate_context
-        self._begun = begun
+        self._situation_of = situation_of
         self._since: dict[tuple[InstanceKey, BlockerKind], datetime] = {}
-        self._plans = ClusterCache[FailoverPlan](node_state, _KEPT)
+        self._plans = ClusterCache[FailoverPlan](node_state, _PLAN_LIFETIME)
         self.postponed: set[InstanceKey] = set()
 
     def blocked(self, now: datetime) -> list[BlockedFinding]:
@@ -57,12 +57,12 @@ class Blockers:
     def dated(self, explained: Iterable[BlockedFinding | None], now: datetime) -> list[BlockedFinding]:
         """Return the same as `blocked` from results of `explain`, which a caller can compute one at a time."""
         self._plans.keep(self._node_state.findings.keys())
-        found = [each for each in explained if each is not None]
+        entries = [entry for entry in explained if entry is not None]
         self._since = {
-            (each.instance, each.blocker): self._since.get((each.instance, each.blocker), now) for each in found
+            (entry.instance, entry.blocker): self._since.get((entry.instance, entry.blocker), now) for entry in entries
         }
-        dated = (replace(each, since_time=self._since[each.instance, each.blocker]) for each in found)
-        return sorted(dated, key=lambda each: (each.cluster_id, each.instance))
+        dated = (replace(entry, since_time=self._since[entry.instance, entry.blocker]) for entry in entries)
+        return sorted(dated, key=lambda entry: (entry.cluster_id, entry.instance))
 
     def gates(self, instance: InstanceKey) -> tuple[GateState, ...]:
         """Return the state of every gate for the finding of an instance; empty if it has none."""
@@ -86,14 +86,16 @@ class Blockers:
 
     def blocker(self, finding: Finding) -> BlockedFinding | None:
         """Return what blocks the automatic recovery of a finding; None if nothing does."""
-        seen = self._gate_context(finding)
-        blocked = first_blocker(finding, seen)
+        context = self._gate_context(finding)
+        blocked = first_blocker(finding, context)
         if blocked is not None:
-            advised = blocked.blocker is BlockerKind.POLICY and seen.policy.mode is Mode.ADVISE
+            advised = blocked.blocker is BlockerKind.POLICY and context.policy.mode is Mode.ADVISE
             return (
-                replace(blocked, reason=f"{blocked.reason}; {self._advice(finding, seen.now)}") if advised else blocked
+                replace(blocked, reason=f"{blocked.reason}; {self._advice(finding, context.now)}")
+                if advised
+                else blocked
             )
-        planned = self._planned(finding, seen.now)
+        planned = self._planned(finding, context.now)
         if planned.chosen is not None:
             return None
         if planned.refusal is PlanRefusal.NOT_ENABLED:
@@ -118,7 +120,7 @@ class Blockers:
             finding.cluster_id,
             kind,
             now,
-            lambda: _plan_or_refusal(replace(self._begun(finding.instance), kind=kind)),
+            lambda: _plan_or_refusal(replace(self._situation_of(finding.instance), kind=kind)),
         )
 
     def _advice(self, finding: Finding, now: datetime) -> str:

@@ -15,7 +15,6 @@ from datetime import datetime
 from services.analysis.core.changelog import Changelog
 from services.analysis.core.description import Explanation, describe, place_of
 from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
-from services.analysis.core.gates import Automation, Effect, Verdict, closed_gates, trace_gates
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
 from services.analysis.core.kinds import FindingKind, Notice, StructureWarning, severity_of
 from services.analysis.core.memory import Memory
@@ -34,10 +33,10 @@ from services.analysis.core.notices import Reviewer
 from services.analysis.core.outages import LostCenter, lost_among
 from services.analysis.core.registry import Consequences, EndedRecovery, RegistryView, limits_under, limits_with_policy
 from services.analysis.core.rules import judge, trace, trace_warnings, warn
+from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
 from services.analysis.core.view import TopologyView
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, ObserverStanding
-from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.renewal import renewed
@@ -251,7 +250,7 @@ class Analyst:
             if not self._is_analysed(instance):
                 continue
             verdict = self._reach_verdict(instance, now)
-            if verdict.clean and not closed_gates(verdict, Effect.OMITS):
+            if verdict.clean and not any(why_omitted(verdict)):
                 found.append(self._render(instance, verdict, now))
         return tuple(found)
 
@@ -294,21 +293,15 @@ class Analyst:
         told = Explanation(finding, subject, witnesses, notices=notices, cluster_domain=domain)
         if not self._is_analysed(instance):
             return told
-        seen, automation = verdict.instance_facts, self._automation(instance, finding)
+        seen = verdict.instance_facts
         return replace(
             told,
             rules=trace(seen),
             warnings=trace_warnings(seen),
-            gates=trace_gates(replace(verdict, automation=automation)),
+            suppressions=(*why_omitted(verdict), *why_skipped(verdict), *why_not_actionable(verdict)),
             seen=seen,
             downtime_remaining=subject.downtime.end_time - now if seen.downtimed and subject.downtime else None,
         )
-
-    def _automation(self, instance: Instance, finding: Finding) -> Automation:
-        registry = self._registry_view.registry
-        policy = effective_policy(registry.policies, Policy(), instance.cluster_id, instance.key)
-        known = self._registry_view.known
-        return Automation(known, policy if known else None, registry.recoveries_off, finding.observation)
 
     def _note(self, instance: Instance) -> None:
         self._memory.note(instance)
@@ -402,7 +395,7 @@ class Analyst:
             self._remember(instance, verdict)
             self.verdicts.note(key, verdict.kind, now)
             self.changelog.note(verdict, instance.cluster_id, now)
-        if verdict.clean or closed_gates(verdict, Effect.OMITS):
+        if verdict.clean or any(why_omitted(verdict)):
             return None
         return self._render(instance, verdict, now)
 
@@ -430,7 +423,8 @@ class Analyst:
             detect_time, evidence_time = None, newest_evidence(instance, replicas)
         else:
             detect_time, evidence_time = now, newest_evidence(instance, replicas)
-        skipped, disarmed = closed_gates(verdict, Effect.SKIPS), closed_gates(verdict, Effect.DISARMS)
+        skipped = {suppression.name for suppression in why_skipped(verdict)}
+        obstacles = {suppression.name for suppression in why_not_actionable(verdict)}
         return Finding(
             instance=instance.key,
             kind=kind,
@@ -442,10 +436,10 @@ class Analyst:
             instance_type=seen.instance_type,
             primary=seen.primary,
             cluster_primary=self._view.primary_of(instance.cluster_id) == instance.key,
-            actionable=not disarmed,
+            actionable=kind.actionable and not obstacles,
             downtimed="downtime" in skipped,
             replicas_downtimed="replicas_downtime" in skipped,
-            graced=disarmed == ("grace",),
+            graced=obstacles == {"grace"},
             sources=seen.sources,
             counts=seen.counts,
             replicas=tuple(replica.key for replica in replicas),

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.analysis.core.gates import Verdict
 from services.analysis.core.kinds import AnyKind, FindingKind, Notice, Severity, rating_of
+from services.analysis.core.suppressions import Verdict
 from services.shared.topology.key import InstanceKey
 
 RETENTION: Final = timedelta(hours=240)

@@ -9,7 +9,7 @@ from typing import Final
 
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning, rating_of
-from services.analysis.core.model import Finding, GateTrace, Reported, RuleTrace, WarningTrace, Witness
+from services.analysis.core.model import Finding, Reported, RuleTrace, Suppression, WarningTrace, Witness
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -234,7 +234,7 @@ def is_pending(each: Reported, now: datetime) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """Why an instance has its finding, and which gates prevent the finding from being reported or recovered.
+    """Why an instance has its finding, and what prevents the finding from being reported or recovered.
 
     Attributes:
         subject: The instance as it was evaluated, including its downtime and other registry entries.
@@ -251,7 +251,7 @@ class Explanation:
     witnesses: tuple[Witness, ...] = ()
     rules: tuple[RuleTrace, ...] = ()
     warnings: tuple[WarningTrace, ...] = ()
-    gates: tuple[GateTrace, ...] = ()
+    suppressions: tuple[Suppression, ...] = ()
     seen: InstanceFacts | None = None
     notices: tuple[Notice, ...] = ()
     cluster_domain: str = ""

@@ -222,17 +222,12 @@ class WarningTrace:
 
 
 @dataclass(frozen=True, slots=True)
-class GateTrace:
-    """The state of one gate between a verdict and a recovery.
-
-    Attributes:
-        name: A stable identifier, such as `maintenance`.
-    """
+class Suppression:
+    """One reason for which a verdict is not reported, or is not actionable; fields as in `analysis.proto`."""
 
     name: str
-    closed: bool
-    seen: str
-    opens: str
+    reason: str
+    remedy: str
 
 
 @dataclass(frozen=True, slots=True)

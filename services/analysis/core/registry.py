@@ -42,7 +42,7 @@ class RegistryView:
         before, self.registry, self.known = self.registry, registry, True
         spans: tuple[Spans, ...] = (registry.downtimes, registry.maintenances)
         self._moments = sorted(
-            ((moment, scope) for span in spans for scope, each in span.items() for moment in _ahead(each, now)),
+            ((moment, scope) for span in spans for scope, item in span.items() for moment in _ahead(item, now)),
             key=lambda moment: moment[0],
         )
         return _differing(before.downtimes, registry.downtimes) | _differing(before.maintenances, registry.maintenances)

@@ -131,8 +131,8 @@ async def explain(
 
     Shows the last readings of the servers and the views of all nodes. Then every rule of the analysis in order, with
     its conditions (+ met, - not met) and the observed values; for a rule that does not apply, only the conditions that
-    are not met. Then every gate between the verdict and a recovery, and what would open the closed ones. JSON output
-    has all details.
+    are not met. Then what suppresses the finding and, if its recovery is blocked, every gate and what would open it.
+    JSON output has all details.
     """
     explanations = await _explain(session.suite, subject, only_cluster=cluster)
     blocked = _about(explanations, await blocked_findings(session.suite))

@@ -323,10 +323,10 @@ def explanation_tree(
     parts.append(_rules(explanation.rules, full=full))
     if explanation.warnings:
         parts.append(_warnings(explanation.warnings, full=full))
-    if explanation.gates:
-        parts.append(_gates("gates", list(map(_as_state, explanation.gates))))
-    if not healthy:
-        parts.append(_blocker_branches(blocked, explanation.gates, now))
+    if explanation.suppressions:
+        parts.append(tree_line("suppressed", map(_suppression, explanation.suppressions)))
+    if not healthy and (blocked is None or blocked or not explanation.suppressions):
+        parts.append(_blocker_branches(blocked, now))
     return tree_line(line(strong(endpoint_text(explanation.instance)), ": ", name), parts)
 
 
@@ -392,16 +392,16 @@ def _warning(warning: analysis_pb2.WarningTrace, *, full: bool) -> TreeLine:
     return tree_line(line(f"W{warning.number} {name}: ", holds), _conditions(warning, full=full))
 
 
-def _gates(title: str, gates: Sequence[recovery_pb2.GateState]) -> TreeLine:
+def _gates(gates: Sequence[recovery_pb2.GateState]) -> TreeLine:
     """Return every gate in order, with its state."""
     closed = ", ".join(gate.name for gate in gates if not gate.open)
     state = line("closed: ", warn(closed)) if closed else good("all open")
-    return tree_line(line(f"{title}: ", state), map(_gate, gates))
+    return tree_line(line("gates: ", state), map(_gate, gates))
 
 
-def _as_state(gate: analysis_pb2.GateTrace) -> recovery_pb2.GateState:
-    """Convert a gate of analysis to the form that recovery uses."""
-    return recovery_pb2.GateState(name=gate.name, open=not gate.closed, said=gate.seen, unblocks=gate.opens)
+def _suppression(suppression: analysis_pb2.Suppression) -> TreeLine:
+    remedy = [line("to unblock: ", suppression.remedy)] if suppression.remedy else []
+    return tree_line(line(warn(suppression.name), f": {suppression.reason}"), remedy)
 
 
 def _gate(gate: recovery_pb2.GateState) -> TreeLine:
@@ -412,13 +412,10 @@ def _gate(gate: recovery_pb2.GateState) -> TreeLine:
     return tree_line(line(f"{gate.name}: ", warn("closed"), f", {gate.said}"), remedy)
 
 
-def _blocker_branches(blocked: Blocked | None, gates: Sequence[analysis_pb2.GateTrace], now: datetime) -> TreeLine:
-    """Return the blockers and how to unblock each: those of recovery, or of analysis if no recovery applies."""
+def _blocker_branches(blocked: Blocked | None, now: datetime) -> TreeLine:
+    """Return the blockers and how to unblock each."""
     if blocked is None:
         return tree_line(line("blockers: ", warn("not known, because no recovery service responds")))
-    closed = [_as_state(gate) for gate in gates if gate.closed]
-    if not blocked and closed:
-        return tree_line(line("blockers: ", warn(", ".join(gate.name for gate in closed))), map(_gate, closed))
     if not blocked:
         return tree_line(line("blockers: ", good("none")))
     names = ", ".join(blocker_name(entry).text for entry in blocked)
@@ -427,5 +424,5 @@ def _blocker_branches(blocked: Blocked | None, gates: Sequence[analysis_pb2.Gate
 
 def _blocker(entry: recovery_pb2.BlockedFinding, now: datetime) -> TreeLine:
     since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
-    gates = [_gates("gates of recovery", entry.gates)] if entry.gates else []
+    gates = [_gates(entry.gates)] if entry.gates else []
     return tree_line(line(blocker_name(entry), since), [*blocker_body(entry), *gates])

@@ -166,9 +166,9 @@ async def graced(analysis: Analysis, *, wanted: bool = True) -> bool:
     """Return whether the finding about the primary is in grace and its explanation says so, or neither."""
     request = pb.ExplainRequest(instance=key_to_proto(PRIMARY))
     (explained,) = (await analysis.stub.Explain(request)).explanations
-    (closed,) = [gate.closed for gate in explained.gates if gate.name == "grace"]
+    suppressed = any(suppression.name == "grace" for suppression in explained.suppressions)
     found = await dead_primary(analysis)
-    return (found.graced, found.actionable) == (wanted, not wanted) and closed is wanted
+    return (found.graced, found.actionable) == (wanted, not wanted) and suppressed is wanted
 
 
 async def downtimed(analysis: Analysis, *, wanted: bool = True) -> bool:

@@ -194,10 +194,8 @@ async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
     response = await analysis.stub.Explain(pb.ExplainRequest(instance=topology_pb2.Endpoint(host="db0", port=3306)))
     (explanation,) = response.explanations
     assert [rule.kind for rule in explanation.rules if rule.decides] == [pb.FINDING_KIND_DEAD_PRIMARY]
-    closed = {gate.name: gate.opens for gate in explanation.gates if gate.closed}
-    assert closed["maintenance"] == "wait until the maintenance ends, or end it"
-    # No group tells this process what it has agreed on, and unknown is not fine.
-    assert list(closed) == ["maintenance", "off_switch", "policy"]
+    (suppression,) = explanation.suppressions
+    assert (suppression.name, suppression.remedy) == ("maintenance", "wait until the maintenance ends, or end it")
     assert len(explanation.warnings) == 10
 
 

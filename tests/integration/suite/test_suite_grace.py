@@ -70,7 +70,7 @@ async def graced(node: SuiteNode, primary: LabInstance) -> bool:
     request = analysis_pb2.ExplainRequest(instance=key_to_proto(InstanceKey(primary.host, primary.port)))
     (explained,) = (await node.analysis.Explain(request, timeout=5)).explanations
     assert (explained.finding.orchestrator_code, explained.finding.graced) == ("DeadMaster", True)
-    assert "grace" in [gate.name for gate in explained.gates if gate.closed]
+    assert "grace" in [suppression.name for suppression in explained.suppressions]
     answer = await node.recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=5)
     assert [each.blocker for each in answer.blocked] == [recovery_pb2.BLOCKER_GRACE]
     return True

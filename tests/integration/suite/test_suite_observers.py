@@ -71,7 +71,7 @@ async def nobody_acts_and_all_say_why(
         leader.name: analysis_pb2.ObserverVerdict.STANDING_AGREES,
         **{node.name: differs for node in others},
     }
-    assert [gate.name for gate in explained.gates if gate.closed] == ["observers"]
+    assert [gate.name for gate in blocked.gates if not gate.open] == ["observers"]
     for node in others:
         await eventually(lambda node=node: misses_replication(node, fleet.primary), within=20, message=suite.logs)  # type: ignore[misc]
         assert await node.recoveries() == []

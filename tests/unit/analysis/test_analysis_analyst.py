@@ -376,7 +376,7 @@ def test_a_restart_told_by_the_journal_graces_what_is_found_and_what_is_found_af
     assert analyst.take_recoveries([restart(0)], at(3)) is None, "an older restart told again ends nothing"
     explanation = analyst.explain(PRIMARY, at(3))
     assert explanation is not None
-    assert "grace" in [gate.name for gate in explanation.gates if gate.closed]
+    assert "grace" in [suppression.name for suppression in explanation.suppressions]
     analyst.tick(at(7))
     assert [(finding.actionable, finding.graced) for finding in analyst.findings()] == [(True, False)]
 
@@ -470,7 +470,7 @@ def test_a_replaced_primary_without_replicas_is_a_server_that_is_down_and_no_dea
     assert [each.kind for each in analyst.reported()] == [N.SERVER_DOWN, N.NOT_PROTECTED]
     explanation = analyst.explain(PRIMARY, at(1))
     assert explanation is not None
-    assert next(gate.name for gate in explanation.gates if gate.closed) == "replaced"
+    assert next(suppression.name for suppression in explanation.suppressions) == "replaced"
     assert [each.kind for each in explanation.notices] == [N.SERVER_DOWN]
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.gates import GATES, Effect, Gate, Verdict, closed_gates
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import CONSEQUENCES, FindingKind, StructureWarning
 from services.analysis.core.replica import GtidKind
 from services.analysis.core.rules import RULES, WARNING_RULES, Rule, WarningRule, judge, warn
+from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
 from services.analysis.offline import read_case
 from services.shared.topology.instance import Downtime
 from tests.unit.analysis.builders import START, a_primary, a_replica, at, instance_facts
@@ -116,29 +116,9 @@ def test_a_warning_ends_with_each_fact_it_rests_on(warning: StructureWarning) ->
         assert warning not in warn(otherwise(example, facts)), facts
 
 
-HOLDING = [gate.name for gate in GATES if gate.effect is Effect.HOLDS]
-
-
-def test_gates_that_only_show_what_recovery_will_see_are_tested_with_what_is_agreed_on() -> None:
-    assert HOLDING == ["off_switch", "policy", "observers"]
-
-
-# What `replaced` needs is published, and stands in no file: test_analysis_analyst.py has it.
-@pytest.mark.parametrize(
-    "gate", [each for each in GATES if each.name not in (*HOLDING, "replaced")], ids=lambda gate: gate.name
-)
-def test_a_table_without_the_gate_lets_an_example_pass(gate: Gate) -> None:
-    rest = [each for each in GATES if each is not gate]
-    passed = [
-        name
-        for name, seen in verdicts().items()
-        if gate.name in closed_gates(seen, gate.effect) and gate.name not in closed_gates(seen, gate.effect, rest)
-    ]
-    if gate.name == "recovery":
-        assert set(passed) >= {file_of(kind) for kind in FINDINGS if not kind.actionable}
-        assert not set(passed) & {file_of(kind) for kind in FINDINGS if kind.actionable}
-    else:
-        assert passed == [f"suppressed-by-{gate.name}"]
+def test_findings_without_a_recovery_are_not_actionable() -> None:
+    suppressed = {name for name, verdict in verdicts().items() if any(why_not_actionable(verdict))}
+    assert [kind for kind in FINDINGS if (file_of(kind) in suppressed) == kind.actionable] == []
 
 
 # Columns of the reference's decision table, by its names.
@@ -211,16 +191,21 @@ def test_consequences_are_those_of_the_reference() -> None:
 
 @pytest.mark.parametrize("name", SUPPRESSIONS)
 def test_effects_differ(name: str) -> None:
-    seen = verdicts()[f"suppressed-by-{name}"]
     expected = {
-        "maintenance": Effect.OMITS,
-        "ignored_host": Effect.OMITS,
-        "downtime": Effect.SKIPS,
-        "replicas_downtime": Effect.SKIPS,
-        "never_read": Effect.DISARMS,
-        "grace": Effect.DISARMS,
+        "maintenance": why_omitted,
+        "ignored_host": why_omitted,
+        "downtime": why_skipped,
+        "replicas_downtime": why_skipped,
+        "never_read": why_not_actionable,
+        "grace": why_not_actionable,
     }[name]
-    assert [effect for effect in Effect if name in closed_gates(seen, effect)] == [expected]
+    suppressed = [
+        (example, effect)
+        for example, verdict in verdicts().items()
+        for effect in (why_omitted, why_skipped, why_not_actionable)
+        if any(suppression.name == name for suppression in effect(verdict))
+    ]
+    assert suppressed == [(f"suppressed-by-{name}", expected)]
 
 
 def test_errant_transactions_of_a_replica_in_downtime_are_not_warned_of() -> None:

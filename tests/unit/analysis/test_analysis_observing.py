@@ -165,16 +165,15 @@ def test_disagreement_that_lasts_is_a_finding_of_its_own_in_both_directions(anal
     assert disagreements(analyst, 20) == ["node1 finds DeadMaster; node2 finds UnreachableMaster"]
 
 
-def test_explain_shows_the_gate_with_each_node(analyst: Analyst) -> None:
+def test_explain_shows_the_view_of_each_node(analyst: Analyst) -> None:
     analyst.take_peer_message(N2, word(K.NO_PROBLEM), at(1.5), first=True)
     analyst.take(DIES, at(2))
     explanation = analyst.explain(PRIMARY, at(2.1))
     assert explanation is not None
-    gate = next(each for each in explanation.gates if each.name == "observers")
-    assert gate.closed
-    assert "1 of 3 nodes see the failure, 2 are required" in gate.seen
-    assert "node2 differs (NoProblem)" in gate.seen
+    reason = explanation.finding.observation.reason_to_wait(None, None)
+    assert "1 of 3 nodes see the failure, 2 are required" in reason
+    assert "node2 differs (NoProblem)" in reason
     analyst.take_peer_message(N2, word(K.DEAD_PRIMARY), at(2.2), first=False)
     explanation = analyst.explain(PRIMARY, at(2.2))
     assert explanation is not None
-    assert not next(each for each in explanation.gates if each.name == "observers").closed
+    assert not explanation.finding.observation.reason_to_wait(None, None)

@@ -12,7 +12,6 @@ from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.registry import limits_under
 from services.shared.registry.items import FLEET, Registry, Scope
-from services.shared.registry.policy import Mode, WithoutObservers
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
 from tests.support.registry_items import (
@@ -149,29 +148,3 @@ def test_a_setting_that_cannot_be_read_changes_nothing_and_is_named(name: str, t
     limits, problems = limits_under(settings(**{name: text}).settings, AnalysisLimits())
     assert limits == AnalysisLimits()
     assert [problem.partition(":")[0] for problem in problems] == [f"analysis.{name}"]
-
-
-def closed(analyst: Analyst) -> dict[str, str]:
-    """Return the closed gates of the primary with what they saw."""
-    explanation = analyst.explain(PRIMARY, at(3))
-    assert explanation is not None
-    return {gate.name: gate.seen for gate in explanation.gates if gate.closed}
-
-
-def test_explain_shows_the_gates_of_recovery_as_agreed_on(analyst: Analyst) -> None:
-    assert set(closed(analyst)) == {"off_switch", "policy"}
-    analyst.take_registry(Registry(), at(3))
-    assert closed(analyst) == {}
-    off = setting_item("recoveries", "off", written("eva", "network works"))
-    quiet = policy_item(CLUSTER, Mode.ADVISE, by=written("kai"))
-    analyst.take_registry(Registry(settings={"recoveries": off}, policies={CLUSTER: quiet}), at(3))
-    told = closed(analyst)
-    assert set(told) == {"off_switch", "policy"}
-    assert "eva (network works)" in told["off_switch"]
-    assert told["policy"] == "the mode is advise, from the policy of cluster c1, set by kai"
-
-
-def test_a_policy_that_asks_for_more_nodes_than_there_are_closes_the_gate(analyst: Analyst) -> None:
-    two = policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)
-    analyst.take_registry(Registry(policies={FLEET: two}), at(3))
-    assert set(closed(analyst)) == {"observers"}

@@ -609,10 +609,7 @@ def test_an_explanation_shows_what_was_seen_by_whom_every_warning_and_gate_and_w
             ),
             analysis_pb2.WarningTrace(number=2, warning=analysis_pb2.STRUCTURE_WARNING_NO_FAILOVER_SUPPORT),
         ],
-        gates=[
-            analysis_pb2.GateTrace(name="downtime", closed=True, seen="it is in downtime", opens="its end"),
-            analysis_pb2.GateTrace(name="grace", seen="nothing was restarted"),
-        ],
+        suppressions=[analysis_pb2.Suppression(name="downtime", reason="it is in downtime", remedy="its end")],
     )
     blocked = recovery_pb2.BlockedFinding(
         instance=at("p"),
@@ -644,16 +641,15 @@ p:3306: NoLoggingReplicasStructureWarning
 │  ├─ W1 no-logging-replicas: applies
 │  │  └─ + none logs: 0 of 3
 │  └─ W2 no-failover-support: does not apply
-├─ gates: closed: downtime
-│  ├─ downtime: closed, it is in downtime
-│  │  └─ to open it: its end
-│  └─ grace: open, nothing was restarted
+├─ suppressed
+│  └─ downtime: it is in downtime
+│     └─ to unblock: its end
 └─ blockers: DOWNTIME
    └─ DOWNTIME for 2.00 s
       ├─ it is in downtime
       ├─ until 2026-01-31 12:01:00.000Z, by ada
       ├─ to unblock: its end
-      └─ gates of recovery: closed: downtime
+      └─ gates: closed: downtime
          ├─ lease: open, node1 leads
          └─ downtime: closed, it is in downtime
             └─ to open it: its end"""
@@ -678,16 +674,13 @@ def test_a_finding_without_a_recovery_names_what_keeps_it_from_one() -> None:
     explanation = analysis_pb2.Explanation(
         instance=at("p"),
         finding=analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_PRIMARY_SINGLE_REPLICA_DEAD),
-        gates=[
-            analysis_pb2.GateTrace(name="downtime", seen="it is not in downtime"),
-            analysis_pb2.GateTrace(name="recovery", closed=True, seen="no recovery exists for it", opens="a person"),
-        ],
+        suppressions=[analysis_pb2.Suppression(name="recovery", reason="no recovery exists for it", remedy="a person")],
     )
     assert text(explain_lines([explanation], [], NOW)).endswith(
         """
-└─ blockers: recovery
-   └─ recovery: closed, no recovery exists for it
-      └─ to open it: a person"""
+└─ suppressed
+   └─ recovery: no recovery exists for it
+      └─ to unblock: a person"""
     )
 
 

@@ -40,26 +40,32 @@ class Attempts:
 
     def __init__(self) -> None:
         self._ended: deque[Attempt] = deque(maxlen=KEPT)
-        self._going_on: dict[tuple[InstanceKey, BlockerKind], Attempt] = {}
+        self._ongoing: dict[tuple[InstanceKey, BlockerKind], Attempt] = {}
 
     def note_blocked(self, blocked: Iterable[BlockedFinding], now: datetime) -> None:
         """Update from the currently blocked findings; others have ended. Those left to the leader do not count."""
-        before, self._going_on = self._going_on, {}
-        for each in blocked:
-            if each.blocker is BlockerKind.NOT_LEADER:
+        before, self._ongoing = self._ongoing, {}
+        for finding in blocked:
+            if finding.blocker is BlockerKind.NOT_LEADER:
                 continue
-            key = each.instance, each.blocker
-            began = before.pop(key).begin_time if key in before else each.since_time or now
-            self._going_on[key] = Attempt(
-                each.cluster_id, each.instance, each.orchestrator_code, AUTOMATIC, each.blocker.name, each.reason, began
+            key = finding.instance, finding.blocker
+            began = before.pop(key).begin_time if key in before else finding.since_time or now
+            self._ongoing[key] = Attempt(
+                finding.cluster_id,
+                finding.instance,
+                finding.orchestrator_code,
+                AUTOMATIC,
+                finding.blocker.name,
+                finding.reason,
+                began,
             )
-        self._ended.extend(replace(each, end_time=now) for each in before.values())
+        self._ended.extend(replace(attempt, end_time=now) for attempt in before.values())
 
     def note_refused(self, attempt: Attempt) -> None:
         self._ended.append(attempt)
 
     def all(self) -> list[Attempt]:
-        return sorted((*self._going_on.values(), *self._ended), key=lambda each: each.begin_time, reverse=True)
+        return sorted((*self._ongoing.values(), *self._ended), key=lambda attempt: attempt.begin_time, reverse=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,12 +32,12 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
 
-def flapping(finding: Finding, seen: GateContext) -> Closed | None:
+def flapping(finding: Finding, context: GateContext) -> Closed | None:
     """Closed if a promotion in this cluster, or of this instance, was completed recently."""
-    if not promotes(finding, seen):
+    if not promotes(finding, context):
         return None
     return _too_recent(
-        seen,
+        context,
         lambda recovery: (
             recovery.counts_as_promotion
             and (recovery.cluster_id == finding.cluster_id or recovery.successor == finding.instance)
@@ -47,13 +47,13 @@ def flapping(finding: Finding, seen: GateContext) -> Closed | None:
     )
 
 
-def repetition(finding: Finding, seen: GateContext) -> Closed | None:
+def repetition(finding: Finding, context: GateContext) -> Closed | None:
     """Closed if the same recovery ran recently without a promotion: something may keep making the primary read-only."""
     kind = finding.recovery
     if kind is RecoveryKind.RECONNECT:
         return None  # It has a separate limit.
     return _too_recent(
-        seen,
+        context,
         lambda recovery: (
             not recovery.counts_as_promotion and recovery.failed == finding.instance and recovery.kind is kind
         ),
@@ -63,48 +63,48 @@ def repetition(finding: Finding, seen: GateContext) -> Closed | None:
 
 
 def _too_recent(
-    seen: GateContext, concerns: Callable[[Recovery], bool], did: Callable[[Recovery], str], what_comes: str
+    context: GateContext, concerns: Callable[[Recovery], bool], action: Callable[[Recovery], str], allowed_next: str
 ) -> Closed | None:
     """Return the gate closed by a recovery within the block period, unless it was acknowledged.
 
     Args:
         concerns: Returns whether a recovery counts.
-        did: Returns what it did, as the end of a sentence.
-        what_comes: What is allowed again afterwards, as the start of a sentence.
+        action: Returns what it did, as the end of a sentence.
+        allowed_next: What is allowed again afterwards, as the start of a sentence.
     """
-    for record in seen.records:
+    for record in context.records:
         recovery, closed = record.recovery, record.close_time
         if closed is None or not recovery.state.promoted or record.acknowledgement is not None:
             continue
-        until = closed + seen.policy.block_period
-        if seen.now < until and concerns(recovery):
+        until = closed + context.policy.block_period
+        if context.now < until and concerns(recovery):
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
-                f"recovery {recovery.recovery_id} {did(recovery)} at {moment(closed)}; {what_comes} at {moment(until)} "
-                f"(block period: {seen.policy.source_of('block_period')})",
+                f"recovery {recovery.recovery_id} {action(recovery)} at {moment(closed)}; {allowed_next} at {moment(until)} "
+                f"(block period: {context.policy.source_of('block_period')})",
                 f"wait until then, or run `primacy acknowledge {recovery.recovery_id} --comment …`; {BY_HAND}",
                 until,
             )
     return None
 
 
-def brake(finding: Finding, seen: GateContext) -> Closed | None:
-    until = seen.paused_until
-    if until is None or not promotes(finding, seen):
+def brake(finding: Finding, context: GateContext) -> Closed | None:
+    until = context.paused_until
+    if until is None or not promotes(finding, context):
         return None
     return Closed(
         BlockerKind.BRAKE,
-        f"{seen.brake.count} automatic recoveries started within {value_text(seen.brake.period)}: "
+        f"{context.brake.count} automatic recoveries started within {value_text(context.brake.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
         f"wait until then, or run `primacy acknowledge --all --comment …`; {BY_HAND}",
         until,
     )
 
 
-def promotes(finding: Finding, seen: GateContext) -> bool:
+def promotes(finding: Finding, context: GateContext) -> bool:
     """Return whether a server is promoted because a primary was found dead."""
     kind = finding.recovery
-    return kind is not None and kind.counts_as_promotion and not seen.keeps_primary
+    return kind is not None and kind.counts_as_promotion and not context.keeps_primary
 
 
 PAUSE: Final = timedelta(seconds=30)
@@ -116,20 +116,20 @@ GRACE: Final = timedelta(seconds=5)
 _GRACED: Final = frozenset({RecoveryKind.DEAD_PRIMARY, RecoveryKind.DEAD_INTERMEDIATE, RecoveryKind.LOCKED_SEMI_SYNC})
 
 
-def throttle(finding: Finding, seen: GateContext) -> Closed | None:
+def throttle(finding: Finding, context: GateContext) -> Closed | None:
     """Closed if IO threads of this server or its replicas were restarted recently."""
     if finding.recovery is not RecoveryKind.RECONNECT:
         return None
     times = [
         time
-        for recovery, time in _restarts(seen)
+        for recovery, time in _restarts(context)
         if finding.instance in (recovery.failed, *(step.instance for step in recovery.steps))
     ]
     if not times:
         return None
-    in_vain = sum(finding.detect_time is not None and time >= finding.detect_time for time in times)
-    until = max(times) + PAUSE * max(1, in_vain)
-    if seen.now >= until:
+    ineffective = sum(finding.detect_time is not None and time >= finding.detect_time for time in times)
+    until = max(times) + PAUSE * max(1, ineffective)
+    if context.now >= until:
         return None
     reason = (
         f"IO threads were restarted there at {moment(max(times))}, and are not restarted again before {moment(until)}"
@@ -137,12 +137,12 @@ def throttle(finding: Finding, seen: GateContext) -> Closed | None:
     return Closed(BlockerKind.ANTI_FLAPPING, reason, "wait until then: it continues automatically", until)
 
 
-def grace(finding: Finding, seen: GateContext) -> Closed | None:
+def grace(finding: Finding, context: GateContext) -> Closed | None:
     """Closed while replicas whose IO threads were just restarted may still detect a lost source."""
     if finding.recovery not in _GRACED:
         return None
-    times = [time for recovery, time in _restarts(seen) if recovery.failed == finding.instance]
-    if not times or seen.now >= max(times) + GRACE:
+    times = [time for recovery, time in _restarts(context) if recovery.failed == finding.instance]
+    if not times or context.now >= max(times) + GRACE:
         return None
     until = max(times) + GRACE
     reason = f"the IO threads of its replicas were restarted at {moment(max(times))}"
@@ -151,8 +151,8 @@ def grace(finding: Finding, seen: GateContext) -> Closed | None:
     )
 
 
-def _restarts(seen: GateContext) -> Iterator[tuple[Recovery, datetime]]:
-    for record in seen.records:
+def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
+    for record in context.records:
         time = record.close_time or record.register_time or record.recovery.start_time
         if record.recovery.kind is RecoveryKind.RECONNECT and time is not None:
             yield record.recovery, time
@@ -185,35 +185,35 @@ def _attempts(finding: Finding, records: Iterable[Record]) -> list[Record]:
     """Return the recoveries of a finding that have ended, newest first."""
     kind = finding.recovery
     ended = [
-        each
-        for each in records
-        if each.close_time is not None and each.recovery.failed == finding.instance and each.recovery.kind is kind
+        record
+        for record in records
+        if record.close_time is not None and record.recovery.failed == finding.instance and record.recovery.kind is kind
     ]
-    return sorted(ended, key=lambda each: (each.close_time, each.log_index), reverse=True)
+    return sorted(ended, key=lambda record: (record.close_time, record.log_index), reverse=True)
 
 
-def last_attempt(finding: Finding, seen: GateContext) -> Closed | None:
+def last_attempt(finding: Finding, context: GateContext) -> Closed | None:
     """Closed after a failed attempt, until the pause is over."""
-    attempts = _attempts(finding, seen.records)
+    attempts = _attempts(finding, context.records)
     if not attempts or not _failed(attempts[0]):
         return None
     last = attempts[0]
     assert last.close_time is not None
     changed = _is_another(finding, last)
-    told = f"recovery {last.recovery.recovery_id} {last.recovery.state.value}: {last.recovery.error}"
+    outcome = f"recovery {last.recovery.recovery_id} {last.recovery.state.value}: {last.recovery.error}"
     acknowledge = f"`primacy acknowledge {last.recovery.recovery_id} --comment …`"
     cancelled = last.recovery.state is RecoveryState.CANCELLED and not changed
-    if cancelled or seen.promotion_in_doubt:
-        reason = f"{told}; {seen.promotion_in_doubt}" if seen.promotion_in_doubt else told
+    if cancelled or context.promotion_in_doubt:
+        reason = f"{outcome}; {context.promotion_in_doubt}" if context.promotion_in_doubt else outcome
         return Closed(BlockerKind.LAST_ATTEMPT_FAILED, reason, f"{acknowledge}; {BY_HAND}")
     failures = _in_a_row(attempts)
     pause = pause_after(failures)
-    until = last.close_time + (pause / 10 if changed or seen.conditions_changed else pause)
-    if seen.now >= until:
+    until = last.close_time + (pause / 10 if changed or context.conditions_changed else pause)
+    if context.now >= until:
         return None
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
-        f"{told}; the next attempt is at {moment(until)} ({failures} failed in a row)",
+        f"{outcome}; the next attempt is at {moment(until)} ({failures} failed in a row)",
         f"wait until then, or until the finding, a replica or the policy changes; {acknowledge}; {BY_HAND}",
         until,
     )
@@ -227,12 +227,12 @@ def _failed(record: Record) -> bool:
 def _in_a_row(attempts: Sequence[Record]) -> int:
     """Return how many attempts have failed since the last success, or since an earlier incident."""
     failures, later = 0, attempts[0].close_time
-    for each in attempts:
-        assert each.close_time is not None
+    for record in attempts:
+        assert record.close_time is not None
         assert later is not None
-        if not _failed(each) or later - each.close_time > _IN_A_ROW:
+        if not _failed(record) or later - record.close_time > _IN_A_ROW:
             break
-        failures, later = failures + 1, each.close_time
+        failures, later = failures + 1, record.close_time
     return failures
 
 
@@ -248,8 +248,8 @@ def promotion_in_doubt(last: Record, snapshot: TopologySnapshot) -> str:
     After the failed primary was seen alive again, its next failure is a new incident.
     """
     recovery, failed = last.recovery, snapshot.instances.get(last.recovery.failed)
-    seen = failed.reading.last_seen_time if failed is not None else None
-    if seen is not None and last.close_time is not None and seen > last.close_time:
+    last_seen = failed.reading.last_seen_time if failed is not None else None
+    if last_seen is not None and last.close_time is not None and last_seen > last.close_time:
         return ""
     chosen = recovery.last_step(StepKind.CHOOSE)
     promoted = [
@@ -330,19 +330,19 @@ def tried_again_at(
         read_time: Time of its last reading: a reading after a successful fence shows that the server changed since.
     """
     promoted = _last(_WRITABLE, instance, records)
-    tried = sorted(
-        (each.close_time, each.recovery.state.promoted)
-        for each in records
-        if each.recovery.kind is kind and each.recovery.failed == instance and each.close_time is not None
-        if promoted is None or kind is not RecoveryKind.FORMER_PRIMARY or each.close_time > promoted
+    attempts = sorted(
+        (record.close_time, record.recovery.state.promoted)
+        for record in records
+        if record.recovery.kind is kind and record.recovery.failed == instance and record.close_time is not None
+        if promoted is None or kind is not RecoveryKind.FORMER_PRIMARY or record.close_time > promoted
     )
-    if not tried:
+    if not attempts:
         return None
-    last, held = tried[-1]
-    if held:
+    last, succeeded = attempts[-1]
+    if succeeded:
         return last + (_NEWER if read_time is not None and read_time > last + _NEWER else LONGEST_FENCE_PAUSE)
-    in_vain = next((number for number, (_, held) in enumerate(reversed(tried)) if held), len(tried))
-    return last + min(LONGEST_FENCE_PAUSE, _FIRST * (1 << min(in_vain, 10) - 1))
+    failures = next((number for number, (_, succeeded) in enumerate(reversed(attempts)) if succeeded), len(attempts))
+    return last + min(LONGEST_FENCE_PAUSE, _FIRST * (1 << min(failures, 10) - 1))
 
 
 def both_are_meant_to_write(former: Instance, present: Instance, records: Collection[Record]) -> bool:
@@ -356,13 +356,19 @@ def both_are_meant_to_write(former: Instance, present: Instance, records: Collec
         return True
     if not (_receives_from(former, present.key) and _receives_from(present, former.key)):
         return False
-    seen, uptime = former.reading.last_seen_time, former.uptime
+    last_seen, uptime = former.reading.last_seen_time, former.uptime
     read_only, promoted = (_last(kinds, former.key, records) for kinds in (_READ_ONLY, _WRITABLE))
     fenced_last = read_only is not None and (promoted is None or promoted < read_only)
-    if seen is not None and uptime is not None and read_only is not None and fenced_last and seen - uptime < read_only:
+    if (
+        last_seen is not None
+        and uptime is not None
+        and read_only is not None
+        and fenced_last
+        and last_seen - uptime < read_only
+    ):
         return True
-    replaced = [each for each in records if each.recovery.failed == former.key and each.recovery.state.promoted]
-    newest = max(replaced, key=lambda each: each.log_index, default=None)
+    replaced = [record for record in records if record.recovery.failed == former.key and record.recovery.state.promoted]
+    newest = max(replaced, key=lambda record: record.log_index, default=None)
     return newest is not None and newest.recovery.successor_wrote_before
 
 
@@ -374,11 +380,11 @@ def _last(kinds: Collection[StepKind], instance: InstanceKey, records: Iterable[
         for step in record.recovery.steps
         if step.instance == instance and step.kind in kinds and step.state is StepState.DONE
     )
-    return max((each for each in times if each is not None), default=None)
+    return max((time for time in times if time is not None), default=None)
 
 
 def _receives_from(instance: Instance, source: InstanceKey) -> bool:
-    return any(each.source == source and each.io_state is ThreadState.ON for each in instance.channels)
+    return any(channel.source == source and channel.io_state is ThreadState.ON for channel in instance.channels)
 
 
 def fenced_time(instance: InstanceKey, records: Iterable[Record]) -> datetime | None:
@@ -392,7 +398,11 @@ def fenced_by_other_recoveries(records: Collection[Record]) -> set[tuple[str, In
     Their errant transactions are not recorded yet: this needs a separate recovery.
     """
     closed = [record.recovery for record in records if not record.open]
-    recorded = [(each.failed, each.start_time) for each in closed if each.kind in _RECORDING and each.state.promoted]
+    recorded = [
+        (recovery.failed, recovery.start_time)
+        for recovery in closed
+        if recovery.kind in _RECORDING and recovery.state.promoted
+    ]
     fences = (
         (recovery.cluster_id, step.instance, step.start_time)
         for recovery in closed
@@ -417,10 +427,10 @@ def planned_lock_out(
         present: The new primary. While another recovery may promote a server, this may be the former primary again.
         token: This node's fencing token: an intent recorded under another token must not be used.
     """
-    affected = [each for each in records if each.recovery.cluster_id == present.cluster_id]
-    made = next((each for each in affected if each.recovery.epoch == present.epoch), None)
-    if made is None or made.recovery.failed != instance or made.fencing_token != token:
+    affected = [record for record in records if record.recovery.cluster_id == present.cluster_id]
+    failover = next((record for record in affected if record.recovery.epoch == present.epoch), None)
+    if failover is None or failover.recovery.failed != instance or failover.fencing_token != token:
         return None
-    planned = made.recovery.last_step(StepKind.LOCK_OUT)
-    alone = not any(each.open for each in affected if each is not made)
+    planned = failover.recovery.last_step(StepKind.LOCK_OUT)
+    alone = not any(record.open for record in affected if record is not failover)
     return planned if alone and planned is not None and planned.state is StepState.PLANNED else None

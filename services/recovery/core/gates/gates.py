@@ -15,9 +15,9 @@ from typing import Final
 from services.recovery.core.gates.earlier_recoveries import brake, flapping, grace, last_attempt, repetition, throttle
 from services.recovery.core.gates.registry_gates import (
     BY_HAND,
+    Check,
     Closed,
     GateContext,
-    Look,
     downtime,
     maintenance,
     observers,
@@ -28,25 +28,26 @@ from services.recovery.core.gates.registry_gates import (
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.registry.policy import value_text
 
 
 @dataclass(frozen=True, slots=True)
-class RecoveryGate:
+class Gate:
     """One possible reason not to recover.
 
     Attributes:
-        passed: Returns the text that an open gate adds to the recovery's record.
+        passed: The text that an open gate adds to the recovery's record.
+        lasting: It can stay closed for long, so it is also reported for a cluster that has not failed.
     """
 
     name: str
-    look: Look
-    passed: Callable[[Finding, GateContext], str]
+    check: Check
+    passed: str | Callable[[Finding, GateContext], str]
+    lasting: bool = False
 
 
-def _lease(_: Finding, seen: GateContext) -> Closed | None:
-    leader = seen.leadership
-    if seen.lease_live and leader.local:
+def _lease(_: Finding, context: GateContext) -> Closed | None:
+    leader = context.leadership
+    if context.lease_live and leader.local:
         return None
     if leader.local:
         return Closed(
@@ -68,83 +69,73 @@ def _lease(_: Finding, seen: GateContext) -> Closed | None:
     )
 
 
-def _actionable(finding: Finding, seen: GateContext) -> Closed | None:
+def _actionable(finding: Finding, context: GateContext) -> Closed | None:
     kind = finding.recovery
     # Recoveries that only improve the next analysis also run for findings that need no promotion.
     if kind is RecoveryKind.RECONNECT or (finding.actionable and kind is not None):
-        if not seen.superseded:
+        if not context.superseded:
             return None
         return Closed(
             BlockerKind.NOT_ACTIONABLE,
-            seen.superseded,
+            context.superseded,
             "repair that server; replicas that still replicate from it must be re-pointed",
         )
     reason = f"no recovery exists for {finding.orchestrator_code}"
     return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.way_out or "repair it by hand")
 
 
-def _open_recovery(finding: Finding, seen: GateContext) -> Closed | None:
-    record = seen.open_record(finding.cluster_id)
+def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
+    record = context.open_record(finding.cluster_id)
     if record is None:
         return None
     reason = f"recovery {record.recovery.recovery_id} of this cluster is running"
     return Closed(BlockerKind.RECOVERY_OPEN, reason, "wait until it ends", by=record.recovery.started_by)
 
 
-def _hooks(_: Finding, seen: GateContext) -> Closed | None:
-    if not seen.vetoed:
+def _hooks(_: Finding, context: GateContext) -> Closed | None:
+    if not context.vetoed:
         return None
-    return Closed(BlockerKind.DETECTION_HOOK, seen.vetoed, f"wait: the hook is called again later; {BY_HAND}")
+    return Closed(BlockerKind.DETECTION_HOOK, context.vetoed, f"wait: the hook is called again later; {BY_HAND}")
 
 
-def _forbidden(_: Finding, seen: GateContext) -> Closed | None:
-    forbidden = seen.forbidden
+def _forbidden(_: Finding, context: GateContext) -> Closed | None:
+    forbidden = context.forbidden
     return (
         None if forbidden is None else Closed(forbidden.blocker, forbidden.reason, "change the setting that forbids it")
     )
 
 
 GATES: Final = (  # The first closed gate is reported.
-    RecoveryGate("lease", _lease, lambda _, seen: f"{seen.leadership.leader} is the leader and holds the lease"),
-    RecoveryGate("policy", policy, lambda _, seen: f"{seen.policy.mode.value}, by {seen.policy.source_of('mode')}"),
-    RecoveryGate("switch", switch, lambda *_: "automatic recoveries are enabled"),
-    RecoveryGate("maintenance", maintenance, lambda *_: "it is not in maintenance"),
-    RecoveryGate("downtime", downtime, lambda *_: "it is not in downtime"),
-    RecoveryGate("actionable", _actionable, lambda finding, _: f"a recovery exists for {finding.orchestrator_code}"),
-    RecoveryGate("open_recovery", _open_recovery, lambda *_: "no recovery of the cluster was running"),
-    RecoveryGate("observers", observers, seen_by),
-    RecoveryGate("grace", grace, lambda *_: "the IO threads of its replicas were not restarted recently"),
-    RecoveryGate("throttle", throttle, lambda *_: "no IO thread was restarted there recently"),
-    RecoveryGate("flapping", flapping, lambda _, seen: f"no promotion within {value_text(seen.policy.block_period)}"),
-    RecoveryGate(
-        "repetition", repetition, lambda _, seen: f"not repeated within {value_text(seen.policy.block_period)}"
-    ),
-    RecoveryGate(
-        "brake",
-        brake,
-        lambda _, seen: f"fewer than {seen.brake.count} recoveries within {value_text(seen.brake.period)}",
-    ),
-    RecoveryGate("last_attempt", last_attempt, lambda *_: "no attempt had failed, or the next one was due"),
-    RecoveryGate("hooks", _hooks, lambda *_: "no detection hook objected"),
-    RecoveryGate("log", _forbidden, lambda *_: "no downtime, setting or policy forbade it"),
+    Gate("lease", _lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
+    Gate("policy", policy, lambda _, context: f"act, by {context.policy.source_of('mode')}", lasting=True),
+    Gate("switch", switch, "automatic recoveries are enabled"),
+    Gate("maintenance", maintenance, "it is not in maintenance", lasting=True),
+    Gate("downtime", downtime, "it is not in downtime", lasting=True),
+    Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {finding.orchestrator_code}"),
+    Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
+    Gate("observers", observers, seen_by),
+    Gate("grace", grace, "the IO threads of its replicas were not restarted recently"),
+    Gate("throttle", throttle, "no IO thread was restarted there recently"),
+    Gate("flapping", flapping, "no promotion within the block period", lasting=True),
+    Gate("repetition", repetition, "not repeated within the block period"),
+    Gate("brake", brake, lambda _, context: f"fewer than {context.brake}", lasting=True),
+    Gate("last_attempt", last_attempt, "no attempt had failed, or the next one was due"),
+    Gate("hooks", _hooks, "no detection hook objected"),
+    Gate("log", _forbidden, "no downtime, setting or policy forbade it"),
 )
 
 
-def first_blocker(finding: Finding, seen: GateContext, gates: Sequence[RecoveryGate] = GATES) -> BlockedFinding | None:
-    closed = next((each for each in (gate.look(finding, seen) for gate in gates) if each is not None), None)
+def first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> BlockedFinding | None:
+    closed = next((result for result in (gate.check(finding, context) for gate in gates) if result is not None), None)
     return None if closed is None else blocked_by(finding, closed)
 
 
-_HOLDS_BACK: Final = frozenset(("policy", "maintenance", "downtime", "flapping", "brake"))
-
-
-def gate_ahead(finding: Finding, seen: GateContext) -> str:
+def gate_ahead(finding: Finding, context: GateContext) -> str:
     """Return the gate that would block a recovery for more than a moment if an instance failed now; empty = none.
 
     The off switch is not one of them, since it is reported for all clusters together.
     """
-    gates = (gate for gate in GATES if gate.name in _HOLDS_BACK)
-    return next((gate.name for gate in gates if gate.look(finding, seen) is not None), "")
+    return next((gate.name for gate in GATES if gate.lasting and gate.check(finding, context) is not None), "")
 
 
 def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
@@ -160,20 +151,21 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
     )
 
 
-def passed_gates(finding: Finding, seen: GateContext) -> tuple[GateState, ...]:
+def passed_gates(finding: Finding, context: GateContext) -> tuple[GateState, ...]:
     """Return the state of each gate for a recovery that starts: closed ones are bypassed by request."""
-    states = gate_states(finding, seen)
-    return tuple(each if each.open else replace(each, said=f"bypassed by request: {each.said}") for each in states)
+    states = gate_states(finding, context)
+    return tuple(state if state.open else replace(state, said=f"bypassed by request: {state.said}") for state in states)
 
 
-def gate_states(finding: Finding, seen: GateContext) -> tuple[GateState, ...]:
-    return tuple(_state(gate, finding, seen) for gate in GATES)
+def gate_states(finding: Finding, context: GateContext) -> tuple[GateState, ...]:
+    return tuple(_state(gate, finding, context) for gate in GATES)
 
 
-def _state(gate: RecoveryGate, finding: Finding, seen: GateContext) -> GateState:
-    closed = gate.look(finding, seen)
+def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
+    closed = gate.check(finding, context)
     if closed is None:
-        return GateState(gate.name, open=True, said=gate.passed(finding, seen))
+        text = gate.passed if isinstance(gate.passed, str) else gate.passed(finding, context)
+        return GateState(gate.name, open=True, said=text)
     return GateState(gate.name, open=False, said=closed.reason, unblocks=closed.unblocks)
 
 

@@ -43,6 +43,9 @@ class Brake:
     count: int = LEAST
     period: timedelta = timedelta(minutes=10)
 
+    def __str__(self) -> str:
+        return f"{self.count} recoveries within {value_text(self.period)}"
+
     def until(self, records: Iterable[Record], now: datetime, begun: int = 0) -> datetime | None:
         """Return until when automatic recoveries are paused; None if they are not.
 
@@ -51,7 +54,7 @@ class Brake:
         """
         if not self.count:
             return None
-        times = sorted(each for each in _counted(records) if each > now - self.period)
+        times = sorted(time for time in _counted(records) if time > now - self.period)
         if len(times) + begun < self.count:
             return None
         # If there were more than allowed, several must age out before the next one may start.
@@ -137,7 +140,9 @@ class GateContext:
     promotion_in_doubt: str = ""
 
     def open_record(self, cluster_id: str) -> Record | None:
-        return next((each for each in self.records if each.open and each.recovery.cluster_id == cluster_id), None)
+        return next(
+            (record for record in self.records if record.open and record.recovery.cluster_id == cluster_id), None
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +161,7 @@ class Closed:
     by: str = ""
 
 
-Look = Callable[[Finding, GateContext], Closed | None]
+Check = Callable[[Finding, GateContext], Closed | None]
 
 
 def moment(time: datetime) -> str:
@@ -178,18 +183,18 @@ def remedy_of(scope: Scope | None) -> str:
     return f"`primacy policy set {name} --mode act --reason …` allows recoveries"
 
 
-def policy(_: Finding, seen: GateContext) -> Closed | None:
-    mode, source = seen.policy.mode, seen.policy.source_of("mode")
+def policy(_: Finding, context: GateContext) -> Closed | None:
+    mode, source = context.policy.mode, context.policy.source_of("mode")
     if mode is Mode.ACT:
         return None
     reason = f"the mode is `{mode.value}`, from {source}: no server is changed, not even on request"
-    stored = seen.policy.sources.get("mode", pb.Policy())
+    stored = context.policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
-    return Closed(BlockerKind.POLICY, reason, remedy_of(seen.policy.scope_of("mode")), until, stored.written.owner)
+    return Closed(BlockerKind.POLICY, reason, remedy_of(context.policy.scope_of("mode")), until, stored.written.owner)
 
 
-def switch(_: Finding, seen: GateContext) -> Closed | None:
-    setting = seen.registry.recoveries_off
+def switch(_: Finding, context: GateContext) -> Closed | None:
+    setting = context.registry.recoveries_off
     if setting is None:
         return None
     return Closed(
@@ -200,29 +205,29 @@ def switch(_: Finding, seen: GateContext) -> Closed | None:
     )
 
 
-def maintenance(finding: Finding, seen: GateContext) -> Closed | None:
+def maintenance(finding: Finding, context: GateContext) -> Closed | None:
     """Closed while the instance or its cluster is in maintenance by another owner."""
-    found = seen.registry.maintenance_of(finding.cluster_id, finding.instance, seen.now)
-    if found is None:
+    item = context.registry.maintenance_of(finding.cluster_id, finding.instance, context.now)
+    if item is None:
         return None
-    reason = f"{Scope.of(found)} is in maintenance until {moment(end_of(found))}, by {author(found.written)}"
-    return Closed(BlockerKind.MAINTENANCE, reason, end_of_maintenance(found), end_of(found), found.written.owner)
+    reason = f"{Scope.of(item)} is in maintenance until {moment(end_of(item))}, by {author(item.written)}"
+    return Closed(BlockerKind.MAINTENANCE, reason, end_of_maintenance(item), end_of(item), item.written.owner)
 
 
-def end_of_maintenance(held: pb.Maintenance) -> str:
+def end_of_maintenance(item: pb.Maintenance) -> str:
     """Return how to end a maintenance; `primacy recover` cannot help, because the instance is not analysed."""
     return (
-        f"`primacy maintenance end {_name(Scope.of(held))}`, or wait until it ends; `primacy failover` needs no finding"
+        f"`primacy maintenance end {_name(Scope.of(item))}`, or wait until it ends; `primacy failover` needs no finding"
     )
 
 
-def downtime(finding: Finding, seen: GateContext) -> Closed | None:
-    found = seen.registry.downtime_of(finding.cluster_id, finding.instance, seen.now)
-    if found is not None:
-        scope, end_time = Scope.of(found), end_of(found)
-        reason = f"{scope} is in downtime until {moment(end_time)}, by {author(found.written)}"
+def downtime(finding: Finding, context: GateContext) -> Closed | None:
+    item = context.registry.downtime_of(finding.cluster_id, finding.instance, context.now)
+    if item is not None:
+        scope, end_time = Scope.of(item), end_of(item)
+        reason = f"{scope} is in downtime until {moment(end_time)}, by {author(item.written)}"
         unblocks = f"`primacy downtime end {_name(scope)}`, or wait until it ends; {BY_HAND}"
-        return Closed(BlockerKind.DOWNTIME, reason, unblocks, end_time, found.written.owner)
+        return Closed(BlockerKind.DOWNTIME, reason, unblocks, end_time, item.written.owner)
     if not finding.downtimed:
         return None
     return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", f"wait until it ends; {BY_HAND}")
@@ -232,15 +237,15 @@ def _name(scope: Scope) -> str:
     return str(scope.instance) if scope.instance is not None else scope.cluster_id
 
 
-def observers(finding: Finding, seen: GateContext) -> Closed | None:
+def observers(finding: Finding, context: GateContext) -> Closed | None:
     if not finding.actionable:
         return None  # No server is promoted for this finding.
-    reason = finding.observation.reason_to_wait(seen.policy.min_observers, seen.policy.without_observers)
+    reason = finding.observation.reason_to_wait(context.policy.min_observers, context.policy.without_observers)
     if not reason:
         return None
     asking_fewer = "`primacy policy set SCOPE --observers N --without act --reason WHY`"
     unblocks = f"wait for the same result on enough nodes; {asking_fewer}; {BY_HAND}"
-    stored = seen.policy.sources.get("min_observers", pb.Policy())
+    stored = context.policy.sources.get("min_observers", pb.Policy())
     return Closed(BlockerKind.OBSERVERS, reason, unblocks, by=stored.written.owner)
 
 
@@ -249,10 +254,13 @@ def seen_by(finding: Finding, _: GateContext) -> str:
     return f"seen by {finding.observation}" if finding.observation.observers else "no other node was asked"
 
 
+_ALWAYS_RECORDED: Final = ("mode", "loss_rule", "fence_required", "block_period")
+
+
 def policy_lines(policy: Policy) -> tuple[str, ...]:
-    """Return the mode, the loss rule and every field that a policy sets, each with its source."""
+    """Return the main fields and all others that a policy sets, each with its source."""
     return tuple(
         f"{option_name(name)} {value_text(value)}: {policy.source_of(name)}"
         for name in FIELDS
-        if (name in ("mode", "loss_rule") or name in policy.sources) and (value := getattr(policy, name)) is not None
+        if (name in _ALWAYS_RECORDED or name in policy.sources) and (value := getattr(policy, name)) is not None
     )
