@@ -196,7 +196,7 @@ class Topology:
             del self._suspicions[key]
         changes = Gathered()
         changes.add(self._publish([key for key in over if key in self.instances], now))
-        if self._next_registry_change is not None and self._registry_until <= now:
+        if self._next_registry_change is not None and self._next_registry_change <= now:
             changes.add(self.apply_registry(self._annotations.registry, now))
         unchecked = unchecked_since(self.instances.values(), now - readings.RECENT_POLLS * self._limits.poll)
         changes.add(self._publish(list(unchecked), now))
