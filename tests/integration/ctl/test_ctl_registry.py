@@ -205,6 +205,6 @@ async def test_policy_set_keeps_the_other_fields_of_the_scope(ask: Ask) -> None:
         "0s",
     )
     assert "max_lost_transactions" not in policy
-    assert (await ask(f"{set_policy} --mode observe --for 1h")).code == 2, "the other fields would expire too"
+    assert "expires as a whole" in await ask(f"{set_policy} --mode observe --for 1h", code=2)
     assert "move_events" not in await as_json(ask, f"{set_policy} --mode observe --replace")
     await as_json(ask, f"policy delete {CLUSTER}")

@@ -117,7 +117,7 @@ def test_a_warning_ends_with_each_fact_it_rests_on(warning: StructureWarning) ->
 
 
 def test_findings_without_a_recovery_are_not_actionable() -> None:
-    suppressed = {name for name, verdict in verdicts().items() if any(why_not_actionable(verdict))}
+    suppressed = {name for name, verdict in verdicts().items() if verdict.clean or any(why_not_actionable(verdict))}
     assert [kind for kind in FINDINGS if (file_of(kind) in suppressed) == kind.actionable] == []
 
 

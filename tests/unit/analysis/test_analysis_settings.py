@@ -32,4 +32,4 @@ def test_knobs_reach_the_rules() -> None:
         reasonable_replication_lag="3s",  # type: ignore[arg-type]
         reasonable_locked_semi_sync="1500ms",  # type: ignore[arg-type]
     )
-    assert settings.limits == AnalysisLimits(timedelta(seconds=3), timedelta(seconds=1.5), True, True)
+    assert settings.limits == AnalysisLimits(timedelta(seconds=3), timedelta(seconds=1.5))

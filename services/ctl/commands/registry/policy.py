@@ -70,7 +70,8 @@ def _option(name: str) -> inspect.Parameter:
     elif kind is str:
         kind = list[str]
     else:
-        kind = enum.StrEnum(kind.__name__, {member.name: value_text(member) for member in kind})
+        choices: Any = enum.StrEnum  # With the spelling of the command line: `availability-first`.
+        kind = choices(kind.__name__, {member.name: value_text(member) for member in kind})
     annotation: Any = Annotated[kind | None, typer.Option(flag, help=FIELDS[name].metadata["summary"], **details)]
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
 

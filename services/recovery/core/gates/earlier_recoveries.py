@@ -80,8 +80,8 @@ def _too_recent(
         if context.now < until and concerns(recovery):
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
-                f"recovery {recovery.recovery_id} {action(recovery)} at {moment(closed)}; {allowed_next} at {moment(until)} "
-                f"(block period: {context.policy.source_of('block_period')})",
+                f"recovery {recovery.recovery_id} {action(recovery)} at {moment(closed)}; "
+                f"{allowed_next} at {moment(until)} (block period: {context.policy.source_of('block_period')})",
                 f"wait until then, or run `primacy acknowledge {recovery.recovery_id} --comment …`; {BY_HAND}",
                 until,
             )
