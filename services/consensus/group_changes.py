@@ -190,7 +190,7 @@ def _same_place(known: RaftMember, asked: RaftMember) -> bool:
     )
 
 
-class GroupAgreements:
+class GroupAdministration:
     """The use cases of the leader for timers, the group version, and replacements of members."""
 
     def __init__(self, app: ConsensusApp, changes: GroupChanges, spoken: Callable[[], Mapping[int, int]]) -> None:

@@ -20,7 +20,7 @@ from services.consensus.core.raft.model import BootState
 from services.consensus.core.raft.transfer import TransferPolicy
 from services.consensus.core.state.group import FIRST_GROUP_VERSION, PeerInfo
 from services.consensus.core.state.machine import Machine
-from services.consensus.group_changes import GroupAgreements, GroupChanges
+from services.consensus.group_changes import GroupAdministration, GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.member_loop import EXIT_HALTED, MemberLoop
 from services.consensus.ports import Report, Store, StoredState, TraceObserver
@@ -142,7 +142,7 @@ class Node:
         if spans is not None:
             self.app.answered = (spans.answered,)
         self._changes = GroupChanges(self.app, drain_s=settings.transfer_drain.total_seconds())
-        agreements = GroupAgreements(self.app, self._changes, self._versions)
+        administration = GroupAdministration(self.app, self._changes, self._versions)
         self._holders = holders = LeaseHolders(self.app, ttl_s=settings.session_ttl.total_seconds())
         readiness = Readiness(nanoseconds(settings.readiness_grace), boottime_ns())
         self._rejoin = Rejoin(
@@ -159,7 +159,7 @@ class Node:
             self.app,
             holders,
             self._changes,
-            agreements,
+            administration,
             self._rejoin,
             readiness,
             methods,

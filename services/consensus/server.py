@@ -20,7 +20,7 @@ from services.consensus.api.lease_server import LeaseServicer
 from services.consensus.api.registry_server import KnownServers, RegistryServicer, replaced_item
 from services.consensus.app import ConsensusApp
 from services.consensus.core import errors
-from services.consensus.group_changes import GroupAgreements, GroupChanges
+from services.consensus.group_changes import GroupAdministration, GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.rejoin import Rejoin
 from services.consensus.settings import ConsensusSettings
@@ -105,7 +105,7 @@ class ApiServer:
         app: ConsensusApp,
         holders: LeaseHolders,
         changes: GroupChanges,
-        agreements: GroupAgreements,
+        administration: GroupAdministration,
         rejoin: Rejoin,
         readiness: Readiness,
         methods: MethodTable,
@@ -131,7 +131,7 @@ class ApiServer:
         )
         self._audit, self._forwarder = AuditServicer(app), forwarder
         servers = KnownServers(settings.discovery_endpoint, settings)
-        group = GroupServicer(app, changes, agreements, rejoin, settings.configuration())
+        group = GroupServicer(app, changes, administration, rejoin, settings.configuration())
         for server in (self._server.grpc, methods.as_server):
             pb_grpc.add_GroupServiceServicer_to_server(group, server)
             registry = RegistryServicer(app, servers)  # type: ignore[abstract]  # It adds most methods when it begins.

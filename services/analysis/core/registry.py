@@ -26,20 +26,15 @@ Spans = Mapping[Scope, pb.Downtime] | Mapping[Scope, pb.Maintenance]
 
 
 class RegistryView:
-    """The newest registry entries, applied to the instances that discovery reports.
-
-    Attributes:
-        known: Entries were received from consensus.
-    """
+    """The newest registry entries, applied to the instances that discovery reports."""
 
     def __init__(self) -> None:
         self.registry = Registry()
-        self.known = False
         self._moments: list[tuple[datetime, Scope]] = []
 
     def take(self, registry: Registry, now: datetime) -> set[Scope]:
         """Replace the registry entries; return the scopes whose downtimes or maintenances changed."""
-        before, self.registry, self.known = self.registry, registry, True
+        before, self.registry = self.registry, registry
         spans: tuple[Spans, ...] = (registry.downtimes, registry.maintenances)
         self._moments = sorted(
             ((moment, scope) for span in spans for scope, item in span.items() for moment in _ahead(item, now)),

@@ -16,7 +16,7 @@ from services.consensus.api.convert_group import status_to_proto
 from services.consensus.api.journal_server import PROGRESS_S
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
-from services.consensus.group_changes import GroupAgreements, GroupChange, GroupChanges
+from services.consensus.group_changes import GroupAdministration, GroupChange, GroupChanges
 from services.consensus.rejoin import Rejoin
 
 _DEFAULT_HOLD: Final = timedelta(seconds=10)
@@ -30,7 +30,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         self,
         app: ConsensusApp,
         changes: GroupChanges,
-        agreements: GroupAgreements,
+        administration: GroupAdministration,
         rejoin: Rejoin,
         listed: Configuration,
     ) -> None:
@@ -38,7 +38,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         self._listed = listed
         self._app = app
         self._changes = changes
-        self._agreements = agreements
+        self._administration = administration
         self._rejoin = rejoin
 
     async def GetStatus(self, request: pb.GetStatusRequest, context: Any) -> pb.GetStatusResponse:
@@ -97,7 +97,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
 
     async def ReplaceMember(self, request: pb.ReplaceMemberRequest, context: Any) -> pb.ReplaceMemberResponse:
         request_id = uuid_from_request(request.request_id, "request_id")
-        replacement = await self._agreements.replace_member(
+        replacement = await self._administration.replace_member(
             request_id,
             convert.member_id_from_request(request.old_member_id, "old_member_id"),
             convert.new_member_from_request(request.new_member, "new_member", request_id),
@@ -109,15 +109,15 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         self, request: pb.CancelReplacementRequest, context: Any
     ) -> pb.CancelReplacementResponse:
         replacement_id = uuid_from_request(request.replacement_id, "replacement_id")
-        replacement = await self._agreements.cancel_replacement(replacement_id)
+        replacement = await self._administration.cancel_replacement(replacement_id)
         return pb.CancelReplacementResponse(replacement=convert.replacement_to_proto(replacement))
 
     async def GetGroupSettings(self, request: pb.GetGroupSettingsRequest, context: Any) -> pb.GetGroupSettingsResponse:
-        settings, log_index = self._agreements.settings()
+        settings, log_index = self._administration.settings()
         return pb.GetGroupSettingsResponse(settings=convert.settings_to_proto(settings), log_index=log_index)
 
     async def SetGroupSettings(self, request: pb.SetGroupSettingsRequest, context: Any) -> pb.SetGroupSettingsResponse:
-        settings, log_index = await self._agreements.set_settings(
+        settings, log_index = await self._administration.set_settings(
             uuid_from_request(request.request_id, "request_id"),
             convert.settings_from_request(request.settings),
             validate_only=request.validate_only,
@@ -127,7 +127,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
     async def RaiseGroupVersion(
         self, request: pb.RaiseGroupVersionRequest, context: Any
     ) -> pb.RaiseGroupVersionResponse:
-        version = await self._agreements.raise_version(request.version, validate_only=request.validate_only)
+        version = await self._administration.raise_version(request.version, validate_only=request.validate_only)
         return pb.RaiseGroupVersionResponse(version=version)
 
     async def RejoinMember(self, request: pb.RejoinMemberRequest, context: Any) -> pb.RejoinMemberResponse:
