@@ -206,6 +206,9 @@ class Executor(Protocol):
     def running(self, key: InstanceKey) -> str:
         """Return the statement that an instance is executing for this executor; empty if there is none."""
 
+    def progress(self, key: InstanceKey) -> str:
+        """Return the latest progress of a step that waits for the applier of a server, in one sentence, or nothing."""
+
     def interrupt(self, key: InstanceKey) -> None:
         """Ask an instance to kill the running statement of this executor; its step then fails with the reason."""
 

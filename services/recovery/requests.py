@@ -275,7 +275,7 @@ class Requests:
         if record is not None:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
         instances = self._policies.topology().instances
-        for key in sorted({step.instance for step in plan.steps}):
+        for key in sorted({step.instance for step in plan.steps if step.instance}):
             self._policies.require(plan.cluster_id, key)
             taken = instances[key].maintenance if key in instances else None
             if taken is not None and taken.owner != request.requested_by:

@@ -13,7 +13,7 @@ from typing import Final
 import grpc
 import pymysql
 from google.protobuf import duration_pb2
-from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2, topology_pb2_grpc
+from primacy.recovery.v1 import recovery_pb2, topology_pb2, topology_pb2_grpc
 from primacy.topology.v1 import topology_pb2 as names_pb2
 
 from services.ctl.nodes import Service
@@ -278,7 +278,7 @@ class Nemesis:
         )
         stub = topology_pb2_grpc.TopologyServiceStub(node.channel(Service.RECOVERY))
         answer = await stub.Relocate(request, timeout=_CALL_S)
-        return f"below {below.name}: {change_pb2.TopologyChange.State.Name(answer.change.state)}"
+        return f"below {below.name}: {recovery_pb2.TopologyChange.State.Name(answer.change.state)}"
 
 
 def _begun(recovery: recovery_pb2.Recovery) -> str:

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import change_pb2, topology_pb2_grpc
+from primacy.recovery.v1 import recovery_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import topology_pb2 as pb
 
 from services.ctl.arguments import OnlyClusterArgument, RequestIdOption, fields_of, parse_request_id
@@ -37,9 +37,9 @@ DEFAULT_WAIT = "10s"
 
 
 _EXITS: Final[Mapping[int, Exit]] = {
-    change_pb2.TopologyChange.STATE_SUCCEEDED: Exit.OK,
-    change_pb2.TopologyChange.STATE_RUNNING: Exit.OK,
-    change_pb2.TopologyChange.STATE_PARTLY: Exit.WRONG,
+    recovery_pb2.TopologyChange.STATE_SUCCEEDED: Exit.OK,
+    recovery_pb2.TopologyChange.STATE_RUNNING: Exit.OK,
+    recovery_pb2.TopologyChange.STATE_PARTLY: Exit.WRONG,
 }
 
 
@@ -94,11 +94,11 @@ async def _carry(
     """Request a change or its plan, show the result, and exit with its code."""
     call = TOPOLOGY.call(method, request)
     if plan:
-        planned: change_pb2.TopologyChange = (await session.suite.first(call)).change
+        planned: recovery_pb2.TopologyChange = (await session.suite.first(call)).change
         session.show(lambda: change_lines(planned), planned)
         return Exit.REFUSED if planned.refusal else Exit.OK
     with continues("the change continues if it has started; `primacy recoveries` shows it"):
-        change: change_pb2.TopologyChange = (await session.suite.leader(call)).change
+        change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
     session.show(lambda: change_lines(change), change)
     return _EXITS.get(change.state, Exit.REFUSED)
 

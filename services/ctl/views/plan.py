@@ -268,26 +268,15 @@ def _sum(found: discovery_pb2.PreflightResponse) -> Line:
 
 
 _CHANGE_STATES: Final[Mapping[int, tuple[str, Mood]]] = {
-    change_pb2.TopologyChange.STATE_RUNNING: ("running", Mood.WARN),
-    change_pb2.TopologyChange.STATE_SUCCEEDED: ("done", Mood.GOOD),
-    change_pb2.TopologyChange.STATE_PARTLY: ("partly done", Mood.WARN),
-    change_pb2.TopologyChange.STATE_UNDONE: ("failed and rolled back", Mood.BAD),
-    change_pb2.TopologyChange.STATE_FAILED: ("failed, not all changes were rolled back", Mood.BAD),
-}
-_FATES: Final[Mapping[int, Mood]] = {
-    change_pb2.ChangeOutcome.STATE_DONE: Mood.GOOD,
-    change_pb2.ChangeOutcome.STATE_RUNNING: Mood.WARN,
-    change_pb2.ChangeOutcome.STATE_UNDONE: Mood.WARN,
-}
-_WAITS: Final[Mapping[int, str]] = {
-    change_pb2.CHANGE_ACTION_REPOINT: "until it replicates, with all settings of the channel as before",
-    change_pb2.CHANGE_ACTION_ATTACH: "until it replicates",
-    change_pb2.CHANGE_ACTION_START: "until both threads run",
-    change_pb2.CHANGE_ACTION_DRAIN: "until all received transactions are applied",
+    recovery_pb2.TopologyChange.STATE_RUNNING: ("running", Mood.WARN),
+    recovery_pb2.TopologyChange.STATE_SUCCEEDED: ("done", Mood.GOOD),
+    recovery_pb2.TopologyChange.STATE_PARTLY: ("partly done", Mood.WARN),
+    recovery_pb2.TopologyChange.STATE_UNDONE: ("failed and rolled back", Mood.BAD),
+    recovery_pb2.TopologyChange.STATE_FAILED: ("failed, not all changes were rolled back", Mood.BAD),
 }
 
 
-def change_lines(change: change_pb2.TopologyChange) -> list[Line]:
+def change_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
     """Return a change: the request, the steps by server, and their results."""
     return [
         line(strong(asked(change)), ": ", _state(change)),
@@ -299,7 +288,7 @@ def change_lines(change: change_pb2.TopologyChange) -> list[Line]:
     ]
 
 
-def asked(change: change_pb2.TopologyChange) -> str:
+def asked(change: recovery_pb2.TopologyChange) -> str:
     """Return a short description of the request."""
     word = enum_word(change_pb2.ChangeKind, change.kind)
     moved = change.HasField("target") and change.target != change.instance
@@ -307,7 +296,7 @@ def asked(change: change_pb2.TopologyChange) -> str:
     return f"{word} {endpoint_text(change.instance)}{below}"
 
 
-def _state(change: change_pb2.TopologyChange) -> Line:
+def _state(change: recovery_pb2.TopologyChange) -> Line:
     if change.refusal:
         return line(bad("refused"), ": ", change.refusal_reason)
     if not change.state:
@@ -316,7 +305,7 @@ def _state(change: change_pb2.TopologyChange) -> Line:
     return line(Span(word, mood))
 
 
-def _step_lines(change: change_pb2.TopologyChange) -> list[Line]:
+def _step_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
     lanes = {step.lane for step in change.steps}
     lines: list[Line] = []
     for lane in sorted(lanes):
@@ -327,35 +316,29 @@ def _step_lines(change: change_pb2.TopologyChange) -> list[Line]:
     return lines
 
 
-def _change_step(step: change_pb2.ChangeStep, *, planned: bool) -> Sequence[Line]:
-    head = line(f"{step.number:>2} {endpoint_text(step.instance)}  {step.why}")
+def _change_step(step: recovery_pb2.Step, *, planned: bool) -> Sequence[Line]:
+    head = line(f"{step.number:>2} {endpoint_text(step.instance)}  {step.purpose}")
     if not planned:
         return _carried_out(step, head)
     sent = [line(dim(f"{statement};")) for statement in step.statements]
-    until = [line(dim(f"-- wait {_wait(step)}"))] if _wait(step) else []
+    until = [line(dim(f"-- wait until it {step.wait}"))] if step.wait else []
     undo = [line(dim(f"-- undo: {'; '.join(step.undo_statements)};"))] if step.undo_statements else []
     return [head, *indent([*sent, *until, *undo], by=5)]
 
 
-def _wait(step: change_pb2.ChangeStep) -> str:
-    if step.action == change_pb2.CHANGE_ACTION_UNTIL:
-        return f"until it has the same position as {endpoint_text(step.source)}"
-    if step.action == change_pb2.CHANGE_ACTION_CATCH_UP:
-        return f"until it has all transactions of {endpoint_text(step.source)}"
-    return _WAITS.get(step.action, "")
-
-
-def _carried_out(step: change_pb2.ChangeStep, head: Line) -> Sequence[Line]:
-    outcome = step.outcome
-    if not outcome.state:
+def _carried_out(step: recovery_pb2.Step, head: Line) -> Sequence[Line]:
+    if step.state in (step.STATE_UNSPECIFIED, step.STATE_PLANNED):
         return [line(head, dim("  not started"))]
-    word = enum_word(change_pb2.ChangeOutcome.State, outcome.state)
-    elapsed = f" {duration_text(outcome.elapsed)}" if outcome.HasField("elapsed") else ""
-    told = bad(outcome.error) if outcome.error else Span(outcome.text)
-    left = [line(warn(f"remains: {statement};")) for statement in outcome.remaining_statements]
-    first = line(head, "  ", Span(word, _FATES.get(outcome.state, Mood.BAD)), dim(elapsed))
-    said = [line(told)] if told.text and told.text != step.why else []
-    return [first, *indent([*said, *left], by=5)]
+    if step.kind == recovery_pb2.STEP_KIND_UNDO:
+        state = warn("undone") if step.state == step.STATE_DONE else bad("not undone")
+    else:
+        mood = {step.STATE_DONE: Mood.GOOD, step.STATE_RUNNING: Mood.WARN}.get(step.state, Mood.BAD)
+        state = Span(enum_word(recovery_pb2.Step.State, step.state), mood)
+    elapsed = f" {duration_text(step.elapsed)}" if step.HasField("elapsed") else ""
+    result = bad(step.error) if step.error else Span(step.outcome)
+    details = [line(result)] if result.text not in ("", step.purpose) else []
+    remaining = [line(warn(f"remains: {statement};")) for statement in step.remaining_statements]
+    return [line(head, "  ", state, dim(elapsed)), *indent([*details, *remaining], by=5)]
 
 
 def errant_lines(

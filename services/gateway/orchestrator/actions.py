@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from connectrpc.errors import ConnectError
 from primacy.consensus.v1 import registry_pb2
-from primacy.recovery.v1 import change_pb2, recovery_pb2
+from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator import values
@@ -34,11 +34,11 @@ _END_WITHIN_S: Final = 120.0
 _LOOK_S: Final = 0.1
 _SECOND_CALL_S: Final = 10.0
 """The second call of `recover` follows the first response at once; nodes may have different clocks."""
-_SUCCESS: Final = frozenset({change_pb2.TopologyChange.STATE_SUCCEEDED, change_pb2.TopologyChange.STATE_PARTLY})
+_SUCCESS: Final = frozenset({recovery_pb2.TopologyChange.STATE_SUCCEEDED, recovery_pb2.TopologyChange.STATE_PARTLY})
 _DEFAULT_DOWNTIME: Final = "10m"
 
 
-async def _change(asked: Asked, method: str, instance: pb.Endpoint, **fields: Any) -> change_pb2.TopologyChange:
+async def _change(asked: Asked, method: str, instance: pb.Endpoint, **fields: Any) -> recovery_pb2.TopologyChange:
     """Make a change of the topology. It also succeeds if nothing has to be changed.
 
     Raises:
@@ -47,10 +47,10 @@ async def _change(asked: Asked, method: str, instance: pb.Endpoint, **fields: An
     """
     named = {"instance": instance, "requested_by": asked.user, "reason": _REASON, **fields}
     try:
-        change: change_pb2.TopologyChange = (await asked.client.call(TOPOLOGY, method, **named)).change
+        change: recovery_pb2.TopologyChange = (await asked.client.call(TOPOLOGY, method, **named)).change
     except ConnectError as error:
         if refusal_of(error).endswith("NOTHING_TO_DO"):
-            return change_pb2.TopologyChange()
+            return recovery_pb2.TopologyChange()
         raise
     if change.steps and change.state not in _SUCCESS:
         raise BadRequest(change.error or "the change failed; `primacy recoveries` shows its steps")

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.hooks import HookCall
-from services.recovery.core.model.change import ChangeStep
 from services.recovery.core.model.recovery import Landmark, Recovery
 from services.recovery.core.model.step import Step, StepState
 from services.shared.topology.instance import Instance
@@ -15,7 +14,7 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A started step. Its kind defines the operation, and its statements the change.
+    """A started step. Its operations define the change, and its kind the checks and waits around them.
 
     Attributes:
         recovery: The recovery when the step began.
@@ -36,12 +35,6 @@ class Command:
         """The new primary."""
         assert self.recovery.successor is not None
         return self.recovery.successor
-
-    @property
-    def change(self) -> ChangeStep:
-        """CHANGE and UNDO: the step of the topology change, as it was planned."""
-        assert self.recovery.change is not None
-        return next(each for each in self.recovery.change.steps if each.number == self.step.planned)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,10 +187,12 @@ class PromoteResult(StepResult):
         since: Time from when the server became writable to the end of the step; None: it was writable before.
         unpromoted: The server stopped responding before it was made writable, or stayed read-only.
         refused: The server refused a statement before it was writable.
+        events_left: Not all scheduled events were enabled: each takes a disk write, and applications wait.
     """
 
     since: timedelta | None = None
     unpromoted: bool = False
+    events_left: bool = False
     refused: bool = False
 
 

@@ -25,6 +25,13 @@ from services.recovery.core import statements
 from services.recovery.core.commands import ApplierCommand, ApplierResult, StepResult
 from services.recovery.core.model.recovery import Landmark
 from services.recovery.core.model.step import StepState
+from services.recovery.core.operations import (
+    AllowWriteTransactions,
+    ChangeSource,
+    KillSessions,
+    Operation,
+    SetOfflineMode,
+)
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from
 from services.recovery.execute.queries import changes_data, end_of_log, read_server
 from services.recovery.execute.session import FencedSession
@@ -39,7 +46,7 @@ from services.recovery.execute.steps import (
     end_application_sessions,
     while_writes_wait,
 )
-from services.recovery.execute.waiting import looks, pauses
+from services.recovery.execute.waiting import pauses, polls
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.results import Row
@@ -69,11 +76,11 @@ def with_checkpoint(
         return state
     if not work.session.query(_IDLE.format(channel=literal(channel.name)))[0]:
         return state
-    work.change(statements.stop_applying(state, source))
+    work.send(statements.stop_applying(state, source))
     stopped = work.read()
     if not is_there(stopped):
         with suppress(StepFailed):
-            work.change_all(statements.apply_received(state, source))
+            work.send_all(statements.apply_received(state, source))
     return stopped
 
 
@@ -143,7 +150,7 @@ def _are_gone(work: AnyWork, appliers: Iterable[int]) -> bool:
     stop before it checks for a kill.
     """
     left = _LEFT.format(appliers=", ".join(str(each) for each in appliers))
-    return any(not work.session.query(left)[0] for _ in looks(work.limits.freeze))
+    return any(not work.session.query(left)[0] for _ in polls(work.limits.freeze))
 
 
 def may_have_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> bool:
@@ -170,12 +177,12 @@ def without_partial_transaction(work: AnyWork, state: Instance, source: Instance
     alone = _stop_at_partial_transaction(work, channel.name)
     if alone is None:
         return state
-    work.change(statements.stop_applying(state, source))
+    work.send(statements.stop_applying(state, source))
     stands = channel_from(work.read(), source)
     if alone and stands is not None and stands.executed_position is not None:
-        work.change(statements.point(state, stands, source, stands.executed_position))
+        work.send(ChangeSource.of(stands, source, stands.executed_position))
     with suppress(StepFailed):
-        work.change_all(statements.apply_received(state, source))
+        work.send_all(statements.apply_received(state, source))
     return work.read()
 
 
@@ -209,29 +216,32 @@ _MAY_LOCK: Final = (
 )
 """Both `FLUSH TABLES WITH READ LOCK` and `BACKUP STAGE` need RELOAD: backup accounts have it, applications do not."""
 _LOCKED: Final = 1205
-REFUSES_WRITES: Final = "it is still read-only"
-"""Prefix of the error if a server stays read-only although it was made writable."""
 
 
-def admit_writes(work: AnyWork, then: Iterable[str] = ()) -> None:
-    """Remove what prevents applications from writing; `then`: the statements that the caller sends afterwards."""
-    dialect = statements.dialect_of(work.instance)
-    read_only = "tx_read_only" if dialect.mariadb or dialect.version < (5, 7, 20) else "transaction_read_only"
+class StillReadOnly(StepFailed):
+    """A server has certainly accepted no write."""
+
+
+def admit_writes(work: AnyWork, then: Iterable[Operation] = ()) -> None:
+    """Remove what prevents applications from writing; `then`: the operations that the caller sends afterwards."""
+    dialect = work.session.dialect
+    read_only = dialect.transaction_read_only_variable
     names = ["read_only", read_only, "innodb_read_only", *(() if dialect.mariadb else ("offline_mode",))]
     row = work.session.query(f"SELECT {', '.join(f'@@GLOBAL.{name} AS {name}' for name in names)}")[0][0]
     on = [name for name in names if str(row[name]) not in ("0", "OFF")]
     fixed = [name for name in on if name in ("read_only", "innodb_read_only")]
     if fixed:
-        raise StepFailed(f"{REFUSES_WRITES}: {fixed[0]} is on", then)
-    work.change_all([f"SET GLOBAL {name} = OFF" for name in on], then)
+        raise StillReadOnly(f"it is still read-only: {fixed[0]} is on", then)
     if read_only in on:
-        end_application_sessions(work)  # Existing sessions keep the old value.
+        work.send_all((AllowWriteTransactions(), KillSessions()), then)  # Existing sessions keep the old value.
+    if "offline_mode" in on:
+        work.send_all((SetOfflineMode(False),), then)
     release_read_lock(work)
 
 
 def release_read_lock(work: AnyWork) -> str:
     """Kill the sessions that block all commits: a backup can be repeated. Return why one still does, if any."""
-    if not statements.dialect_of(work.instance).mariadb:
+    if not work.session.dialect.mariadb:
         return _release_on_mysql(work)
     if application_sessions(work) and not work.instance.semi_sync.source_enabled:  # Otherwise it waits for replicas.
         _release_on_mariadb(work)
@@ -241,7 +251,7 @@ def release_read_lock(work: AnyWork) -> str:
 def _release_on_mysql(work: AnyWork) -> str:
     """Kill the holders of the lock, and wait a moment for an administrator's session that may not be killed."""
     holders: Sequence[Row] = ()
-    for _ in looks(work.limits.freeze):
+    for _ in polls(work.limits.freeze):
         try:
             holders = work.session.query(_LOCK_HOLDERS)[0]
         except (PrivilegeMissing, StatementFailed):  # MySQL 5.7 may not have this table.
@@ -271,12 +281,12 @@ def _release_on_mariadb(work: AnyWork) -> None:
 
 def _ends_lock(work: AnyWork) -> bool:
     """Wait until sessions can commit; return False if they still cannot at the time limit."""
-    return any(not _is_locked(work) for _ in looks(work.limits.freeze))
+    return any(not _is_locked(work) for _ in polls(work.limits.freeze))
 
 
 def _is_locked(work: AnyWork) -> bool:
     try:
-        work.change(_WRITE)
+        work.session.change(_WRITE, work.guard, work.limits.statement)
     except StatementFailed as error:
         return error.number == _LOCKED
     return False
@@ -295,10 +305,10 @@ def _drain(work: Work[ApplierCommand]) -> StepResult:
     source, state = work.command.source, work.read()
     if applied_all(state, source):
         return _at_landmark(work, "its relay log had already been applied", landmark_of(work, state))
-    work.change_all(statements.drain(state))
+    work.send_all(work.command.step.operations)
     state, problem = await_place(work, lambda each: bool(applied_all(each, source)), exact=True)
     if problem:
-        error, left = f"{problem}; not all changes are applied", statements.drain(state)
+        error, left = f"{problem}; not all changes are applied", work.command.step.statements
         return ApplierResult(work.number, StepState.FAILED, error=error, remaining=left, stuck=True)
     return _at_landmark(work, "applied its relay log", landmark_of(work, state))
 
@@ -394,7 +404,7 @@ def reaches(work: AnyWork, replica: FencedSession, source: FencedSession, within
     place = end_of_log(source)
     if place is None:
         return False
-    return any(has_reached(read_server(replica, Instance(replica.key)), source.key, place) for _ in looks(within))
+    return any(has_reached(read_server(replica, Instance(replica.key)), source.key, place) for _ in polls(within))
 
 
 def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:

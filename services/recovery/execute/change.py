@@ -8,223 +8,162 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
+from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import statements
 from services.recovery.core.change.change_context import QuerySession, ServerDetails
 from services.recovery.core.commands import StepResult
-from services.recovery.core.model.change import ChangeAction, ChangeKind, ChangeRequest, ChangeStep
-from services.recovery.core.model.step import StepState
-from services.recovery.core.plan.positions import applied_all, channel_from, executed, missing
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.operations import (
+    ChangeSource,
+    ExpectSource,
+    Operation,
+    PositionOf,
+    SetReadOnly,
+    StartReplicaUntil,
+    Wait,
+    WaitForPosition,
+    WaitForReplication,
+    WaitForTransactions,
+    channel_named,
+)
+from services.recovery.core.plan.positions import applied_all
 from services.recovery.core.plan.replicate_from import changed_settings
+from services.recovery.execute.applier import has_reached
 from services.recovery.execute.queries import Credentials, end_of_log, read_server, read_settings
+from services.recovery.execute.replicas import await_replicating
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, thread_errors
-from services.recovery.execute.waiting import looks
-from services.shared.mysql.change_source import is_placed, placed
-from services.shared.mysql.dialect import Statement, literal
+from services.recovery.execute.switchover import copied_channel, has_executed
+from services.recovery.execute.waiting import polls
+from services.shared.mysql.dialect import literal
 from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 
+_LOCK_TIMEOUT: Final = timedelta(seconds=3)
+"""Shorter than the client's timeout, so that the server gives up first."""
+
 
 def change(work: AnyWork) -> StepResult:
-    planned = work.command.change
-    before = read_settings(work.session, work.read())
-    channel = _channel(before, planned)
-    moved = _why_moved(planned, channel)
-    if moved:
-        return work.failed(moved, planned.statements)
-    if planned.action is ChangeAction.REPOINT and _follows(channel, planned) and planned.source != planned.expected:
-        return work.done(f"it already replicated from {planned.source}")
-    try:
-        sent = _statements(work, planned, before)
-    except (MysqlError, ValueError) as refused:
-        problem = describe(refused) if isinstance(refused, MysqlError) else str(refused)
-        return work.failed(f"nothing was sent: {problem}", planned.statements)
-    try:
-        _send(work, planned, sent)
-    except (ServerTimeout, ConnectionLost) as lost:
-        if not planned.not_repeatable:
-            raise
-        number = work.command.step.number
-        return StepResult(number, StepState.UNKNOWN, error=f"no answer: {describe(lost)}", remaining=planned.statements)
-    return work.done(_await_effect(work, planned, channel))
-
-
-def undo(work: AnyWork) -> StepResult:
-    planned = work.command.change
-    _send(work, replace(planned, own_log=planned.undo_own_log), planned.undo)
-    return work.done("nothing was changed")
-
-
-def _channel(instance: Instance, planned: ChangeStep) -> ReplicationChannel | None:
-    if planned.channel is None:
-        return instance.channels[0] if len(instance.channels) == 1 else None
-    return next((each for each in instance.channels if each.name == planned.channel), None)
-
-
-def _follows(channel: ReplicationChannel | None, planned: ChangeStep) -> bool:
-    return channel is not None and channel.source == planned.source and channel.replicating
-
-
-def _why_moved(planned: ChangeStep, channel: ReplicationChannel | None) -> str:
-    """Return why the plan no longer fits; a channel that already has its new source is left from an earlier attempt."""
-    if planned.expected is None:
-        return ""
-    if channel is None:
-        return f"its channel from {planned.expected} was removed after this was planned; plan it again"
-    if channel.source in (planned.expected, planned.source):
-        return ""
-    return (
-        f"it now replicates from {channel.source}, not from {planned.expected} as when this was planned; plan it again"
-    )
-
-
-def _statements(work: AnyWork, planned: ChangeStep, state: Instance) -> Sequence[str | Statement]:
-    """Return the statements to send: as planned, with passwords inserted."""
-    if planned.action is not ChangeAction.ATTACH:
-        return planned.statements
-    assert planned.source is not None
-    with work.settings.session(planned.source) as donor:
-        like = channel_from(read_settings(donor, read_server(donor, Instance(planned.source))), state.key)
-        account = work.credentials.find(donor, like.name) if like is not None else None
-    if like is None:
-        raise ValueError(f"{planned.source} no longer replicates from it; plan it again")
-    if account is None:
-        raise ValueError("no replication account is known")
-    whole = statements.attach(state, planned.source, like, account.password, account.user)
-    if tuple(str(each) for each in whole) != planned.statements:
-        raise ValueError(f"the channel of {planned.source} has changed since this was planned; plan it again")
-    return whole
-
-
-def _send(work: AnyWork, planned: ChangeStep, sent: Sequence[str | Statement]) -> None:
-    """Send statements in order, with the positions that they need."""
-    for place, statement in enumerate(sent):
+    """Run the operations of a step, or of its rollback, in order."""
+    step, before = work.command.step, read_settings(work.session, work.read())
+    for expected in step.operations_of(ExpectSource):
+        channel = channel_named(before, expected.channel)
+        if channel is None or channel.source not in (expected.source, step.source):
+            now = "no server" if channel is None else channel.source
+            problem = (
+                f"it now replicates from {now}, not from {expected.source} as when this was planned; plan it again"
+            )
+            return work.failed(problem, step.operations)
+        if channel.source != expected.source and channel.replicating:
+            return work.done(f"it already replicated from {step.source}")
+    outcome = "nothing was changed" if step.kind is StepKind.UNDO else step.purpose
+    for index, operation in enumerate(step.operations):
+        if isinstance(operation, Wait):
+            _wait(work, operation, before)
+            outcome = operation.goal
+            continue
         try:
-            if is_placed(str(statement)):
-                work.change(placed(str(statement), _position(work, planned)))
-            else:
-                work.change(statement)
-        except (StatementFailed, PrivilegeMissing) as error:
-            _tidy(work, str(statement))
-            raise StepFailed(f"{statement}: {describe(error)}", sent[place:]) from None
-        except ValueError as error:
-            raise StepFailed(str(error), sent[place:]) from None
+            with work.attempt(operation):
+                _send(work, operation)
+        except StepFailed as failed:
+            work.session.close()  # It may be inside a transaction, and a rollback would use it too.
+            return work.failed(failed.error, step.operations[index:])
+        except (ServerTimeout, ConnectionLost) as lost:
+            if step.repeatable:
+                raise
+            return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
+    return work.done(outcome)
 
 
-def _tidy(work: AnyWork, refused: str) -> None:
-    """Leave no unfinished transaction in the session, which is also used for the rollback."""
-    if refused in ("BEGIN", "COMMIT"):
-        work.session.query("ROLLBACK")
-        work.session.query("SET SESSION gtid_next = AUTOMATIC")
+def _send(work: AnyWork, operation: Operation) -> None:
+    """Send an operation with the position or the password that it needs."""
+    match operation:
+        case ChangeSource(needs_position=True, position_of=None):
+            work.send(operation.at(_position(work, PositionOf(work.instance.key), operation.config.name)))
+        case ChangeSource() | StartReplicaUntil() if operation.position_of is not None:
+            work.send(operation.at(_position(work, operation.position_of)))
+        case ChangeSource() if operation.config.password is not None:
+            work.send(operation, password=_password(work, operation))
+        case SetReadOnly():
+            work.limit_lock_waits(_LOCK_TIMEOUT)
+            work.send(operation)
+        case _:
+            work.send(operation)
 
 
-def _position(work: AnyWork, planned: ChangeStep) -> BinlogPosition:
-    """Return the current position of an instance.
+def _password(work: AnyWork, attach: ChangeSource) -> str:
+    """Return the password for a new channel from a server that replicates in the opposite direction."""
+    source = attach.config.source
+    try:
+        _, account = copied_channel(work, source, work.instance.key)
+    except MysqlError as error:
+        raise StepFailed(f"{source} could not be read: {describe(error)}") from None
+    if account is None or account.user != attach.config.user:
+        raise StepFailed(f"the channel of {source} has changed since this was planned; plan it again")
+    return account.password
 
-    Raises:
-        ValueError: It has no position.
-    """
-    assert planned.position_of is not None
-    here = planned.position_of == planned.instance
-    with nullcontext(work.session) if here else work.settings.session(planned.position_of) as session:
-        known = replace(work.instance, key=planned.position_of)
-        if planned.own_log:
-            found = end_of_log(session)
+
+def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) -> BinlogPosition:
+    is_here = of.instance == work.instance.key
+    with nullcontext(work.session) if is_here else work.settings.session(of.instance) as session:
+        if of.own_log:
+            position = end_of_log(session)
         else:
-            channel = _channel(read_server(session, known), replace(planned, channel=None))
-            found = channel.executed_position if channel is not None else None
-    if found is None:
-        raise ValueError(f"{planned.position_of} reports no position: try again after it has received an event")
-    return found
+            channel = channel_named(read_server(session, Instance(of.instance)), channel_name)
+            position = channel.executed_position if channel is not None else None
+    if position is None:
+        raise StepFailed(f"{of.instance} reports no position: try again after it has received an event")
+    return position
 
 
-def _await_effect(work: AnyWork, planned: ChangeStep, before: ReplicationChannel | None) -> str:
-    """Wait until a step has the effect that was planned; return this as text."""
-    source = planned.source
-    match planned.action:
-        case ChangeAction.REPOINT | ChangeAction.ATTACH:
-            problem = f"it does not replicate from {source}"
-            state = _await(work, planned, problem, lambda _, channel: _follows(channel, planned))
-            _check_settings(work, planned, before, _channel(read_settings(work.session, state), planned))
-            return f"replicates from {source}"
-        case ChangeAction.START:
-            _await(
-                work, planned, "it does not replicate", lambda _, channel: channel is not None and channel.replicating
-            )
-            return "replicates"
-        case ChangeAction.DRAIN:
-            assert before is not None
-            problem = "it has not applied its relay log"
-            _await(work, planned, problem, lambda state, _: applied_all(state, before.source) is True)
-            return "applied its relay log"
-        case ChangeAction.CATCH_UP if planned.position_of is None:
-            assert source is not None
-            with work.settings.session(source) as other:
-                goal = executed(read_server(other, replace(work.instance, key=source)))
-            if goal is None:
-                raise StepFailed(f"the executed transactions of {source} could not be read")
-            problem = f"it has not executed {goal}, which {source} has"
-            _await(
-                work, planned, problem, lambda state, _: (has := executed(state)) is not None and not missing(goal, has)
-            )
-            return f"caught up with {source}"
-        case ChangeAction.CATCH_UP | ChangeAction.UNTIL:
-            return _await_position(
-                work, planned, _position(work, planned), beyond=planned.action is ChangeAction.CATCH_UP
-            )
-        case ChangeAction.RUN:
-            return planned.why
-
-
-def _check_settings(
-    work: AnyWork, planned: ChangeStep, before: ReplicationChannel | None, after: ReplicationChannel | None
-) -> None:
-    """Check that a re-point by GTID has changed no other setting of the channel."""
-    if before is not None and after is not None and before.gtid_positioning and after.gtid_positioning:
-        changed = changed_settings(before, after)
-        if changed:
-            raise StepFailed(f"it replicates from {planned.source}, but its settings changed: {', '.join(changed)}")
-
-
-def _await_position(work: AnyWork, planned: ChangeStep, goal: BinlogPosition, *, beyond: bool) -> str:
-    """Wait until a replica has executed a position, or, unless it may be further, has stopped there."""
-
-    def there(_: Instance, channel: ReplicationChannel | None) -> bool:
-        here = None if channel is None else channel.executed_position
-        if channel is None or here is None:
-            return False
-        return (here == goal and (beyond or channel.sql_state is ThreadState.OFF)) or (beyond and here.follows(goal))
-
-    at = f"{goal.file}:{goal.position}"
-    _await(work, planned, f"it has not reached {at}" if beyond else f"it is not at {at}", there)
-    return f"has executed {at}" if beyond else f"is at {at}"
-
-
-def _await(
-    work: AnyWork,
-    planned: ChangeStep,
-    problem: str,
-    is_there: Callable[[Instance, ReplicationChannel | None], bool],
-) -> Instance:
-    """Poll the server until it has the expected state; return it.
-
-    Raises:
-        StepFailed: It has not in time, or its applier has stopped with an error; a connecting thread may succeed.
-    """
-    channel = None
-    for _ in looks(planned.timeout):
+def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
+    """Return when the server has reached the goal of a wait, or raise `StepFailed`."""
+    channel = channel_named(before, wait.channel)
+    if isinstance(wait, WaitForReplication):
+        _await_replication(work, wait, channel)
+        return
+    is_reached = _condition(work, wait, channel)
+    for _ in polls(wait.timeout):
         work.guard.wait_on()
         state = work.read()
-        channel = _channel(state, planned)
-        if is_there(state, channel):
-            return state
+        if is_reached(state):
+            return
+        channel = channel_named(state, wait.channel)
         if channel is not None and channel.sql_errno:
             break
-    raise StepFailed(f"{problem}: {thread_errors(channel)}")
+    raise StepFailed(f"the wait until it {wait.goal} failed: {thread_errors(channel)}")
+
+
+def _await_replication(work: AnyWork, wait: WaitForReplication, before: ReplicationChannel | None) -> None:
+    """Wait until a channel replicates, and check that a re-point by GTID has changed no other setting."""
+    after = await_replicating(work, wait.source, wait.timeout)
+    if after is None or not after.replicating:
+        raise StepFailed(f"it does not replicate from {wait.source}: {thread_errors(after)}")
+    if before is None or not work.command.step.operations_of(ChangeSource):
+        return
+    if before.gtid_positioning and after.gtid_positioning and (changed := changed_settings(before, after)):
+        raise StepFailed(f"it replicates from {wait.source}, but its settings changed: {', '.join(changed)}")
+
+
+def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) -> Callable[[Instance], bool]:
+    """Return the test for the goal of a wait; a position of another server is read now."""
+    if isinstance(wait, WaitForTransactions):
+        with work.settings.session(wait.of) as session:
+            gtids = read_server(session, Instance(wait.of)).executed_gtid_set
+        return lambda state: has_executed(state, gtids)
+    if channel is None:
+        raise StepFailed(thread_errors(None))
+    if not isinstance(wait, WaitForPosition):
+        return lambda state: applied_all(state, channel.source) is True
+    position = _position(work, wait.position_of)
+    if wait.exact:
+        stopped = position, ThreadState.OFF
+        return lambda state: any((now.executed_position, now.sql_state) == stopped for now in state.channels)
+    return lambda state: has_reached(state, channel.source, position)
 
 
 _SESSION: Final = (

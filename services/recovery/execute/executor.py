@@ -32,18 +32,19 @@ from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.operations import sql_of
 from services.recovery.core.plan.positions import by_position
 from services.recovery.core.plan.situation import unreadable
 from services.recovery.execute import switchover
 from services.recovery.execute.applier import drain_as_it_reads
-from services.recovery.execute.change import change, read_details, undo
+from services.recovery.execute.change import change, read_details
 from services.recovery.execute.queries import is_as_started, read_semi_sync, read_server, read_settings
 from services.recovery.execute.rejoin import attach, clone
 from services.recovery.execute.replicas import freeze, send_all
-from services.recovery.execute.roles import detach, make_writable, may_not_take_writes, promote, semi_sync
+from services.recovery.execute.roles import detach, make_writable, promote, semi_sync
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
 from services.recovery.execute.settings import ExecutorSettings
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, what_differs
+from services.recovery.execute.steps import StepFailed, Work, describe, what_differs
 from services.recovery.execute.waiting import TimeLimit, answered_attempt, is_back_before
 from services.recovery.ports import LockOut
 from services.shared.mysql.connect import ConnectionSettings
@@ -82,7 +83,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.DEMOTE: switchover.demote,
     StepKind.RESTORE: switchover.restore,
     StepKind.CHANGE: change,
-    StepKind.UNDO: undo,
+    StepKind.UNDO: change,
     StepKind.RECONNECT: send_all,
 }
 _ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2}
@@ -193,7 +194,7 @@ class MysqlExecutor:
     def _lock_out(self, session: FencedSession, step: Step, guard: LeaseGuard) -> None:
         """Make a former primary read-only; everything that might block is left to its fence."""
         try:
-            for statement in step.statements:
+            for statement in sql_of(step.operations, session.dialect):
                 session.change_at_once(statement, guard, self._settings.limits.lock_out)
         except (LeaseLost, MysqlError) as problem:  # The fence that follows does this as well.
             log.warning("recovery.not_locked_out", extra={"instance": str(session.key), "problem": str(problem)})
@@ -271,11 +272,11 @@ class MysqlExecutor:
                     if left and asked_again and isinstance(error, ServerTimeout):
                         continue  # Worth another attempt.
                     return _unreached(command, error, sent, problem, unpromoted=unpromoted)
-                session.changed = False  # Counts this step's statements only.
+                session.changed = session.unpromoted = False  # Counts this step's statements only.
+                work = Work(command, session, guard, self._settings)
                 try:
                     if guard.older_until_ns is not None:
                         session.take(guard)
-                    work = self._work(command, session, guard)
                     return _STEPS[kind](work)
                 except LeaseLost as lost:
                     slot.drop()
@@ -289,9 +290,9 @@ class MysqlExecutor:
                 except GivenUp as given_up:
                     return StepResult(number, StepState.FAILED, error=f"stopped waiting: {given_up}")
                 except StepFailed as failed:
-                    return StepResult(number, StepState.FAILED, error=failed.error, remaining=failed.remaining)
+                    return work.failed(failed.error, failed.remaining)
                 except (ServerTimeout, ConnectionLost) as error:
-                    unpromoted = session.changed and not sent and may_not_take_writes(command, session.running)
+                    unpromoted = session.changed and not sent and session.unpromoted
                     sent = sent or session.changed
                     last, problem = error, describe(error)
                     slot.drop()
@@ -300,6 +301,8 @@ class MysqlExecutor:
                 except MysqlError as error:
                     remaining = command.step.statements
                     return StepResult(number, StepState.FAILED, error=describe(error), remaining=remaining)
+                finally:
+                    session.progress = ""
         if limit.is_over and not (sent and kind is StepKind.PROMOTE):
             last = ServerTimeout(last.endpoint, 0, f"no complete answer within {limit.seconds:g} s")
             problem = describe(last)
@@ -314,9 +317,6 @@ class MysqlExecutor:
             waits = by_position(command.instance, command.source)
             return limits.replica + (limits.stopping if waits else timedelta())
         return limits.replica if command.step.kind is StepKind.PROMOTE else None
-
-    def _work(self, command: Command, session: FencedSession, guard: LeaseGuard) -> AnyWork:
-        return Work(command, session, guard, self._settings)
 
     def _connection(self, command: Command) -> ConnectionSettings:
         return self._fence_connection if _is_waited_for(command) else self._settings.connection
@@ -406,6 +406,11 @@ class MysqlExecutor:
         slot = self._slots.get(key)
         session = None if slot is None else slot.session
         return "" if session is None else session.running
+
+    def progress(self, key: InstanceKey) -> str:
+        slot = self._slots.get(key)
+        session = None if slot is None else slot.session
+        return "" if session is None else session.progress
 
     def interrupt(self, key: InstanceKey) -> None:
         slot = self._slots.get(key)

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from services.recovery.core.operations import StartReplica, Threads
 from services.recovery.execute.session import FencedSession
 from services.shared.mysql.dialect import MASK, Statement, literal
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
@@ -38,6 +39,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
 from services.shared.topology.sources import with_sources
+from services.shared.topology.value import altered
 
 _MYSQL: Final = (
     "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged, @@GLOBAL.read_only AS read_only,"
@@ -137,9 +139,9 @@ def _filled(channel: ReplicationChannel, before: ReplicationChannel) -> Replicat
     return replace(channel, heartbeat_period=period, settings=channel.settings or before.settings)
 
 
-TRUE: Final = ("ON", "1")
-VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
-STATUS: Final = "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_%'"
+_TRUE: Final = ("ON", "1")
+_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
+_STATUS: Final = "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_%'"
 
 
 def read_semi_sync(session: FencedSession, instance: Instance) -> Instance:
@@ -147,7 +149,7 @@ def read_semi_sync(session: FencedSession, instance: Instance) -> Instance:
 
     A replica acknowledges if the setting is on and its IO thread has adopted it.
     """
-    variables, states = session.query(VARIABLES, STATUS)
+    variables, states = session.query(_VARIABLES, _STATUS)
     words = {_new_word(row): str(row["Value"]) for row in (*variables, *states)}
     if not variables:
         return replace(instance, semi_sync=SemiSync(priority=instance.semi_sync.priority))
@@ -156,6 +158,7 @@ def read_semi_sync(session: FencedSession, instance: Instance) -> Instance:
         instance.semi_sync,
         source_enabled=_switch(words, "source_enabled"),
         source_status=_switch(words, "source_status"),
+        replica_status=taken_over,
         replica_enabled=enabled and (taken_over or not instance.replicating),
         wait_for_replica_count=_number(words, "source_wait_for_replica_count"),
         clients=_number(words, "source_clients"),
@@ -169,7 +172,7 @@ def _new_word(row: Row) -> str:
 
 
 def _switch(words: Mapping[str, str], name: str) -> bool | None:
-    return words[name] in TRUE if name in words else None
+    return words[name] in _TRUE if name in words else None
 
 
 def _number(words: Mapping[str, str], name: str) -> int | None:
@@ -329,30 +332,26 @@ def _stored(session: FencedSession, channel: str) -> ReplicationAccount | None:
     return _first(session, _STORED + literal(channel))
 
 
-def starts_receiver(statement: str) -> bool:
-    verb, _, rest = statement.partition(" ")
-    return verb == "START" and " SQL_THREAD" not in f" {rest}"
-
-
-def with_account(session: FencedSession, credentials: Credentials, start: str) -> Statement | str:
+def with_account(session: FencedSession, credentials: Credentials, start: StartReplica) -> Statement | str:
     """Return a statement that starts a MySQL channel, with an account if the server has stored none.
 
     Without one the IO thread stops with error 13117: an account given by `START REPLICA USER=… PASSWORD=…` is lost when
     that thread stops. On a server with several channels, nothing is added unless the statement names one.
     """
-    if session.dialect.mariadb:
-        return start  # The server does not support this: it always stores the account.
+    (plain,) = start.sql(session.dialect)
+    if session.dialect.mariadb or Threads.IO not in start.threads:  # MariaDB always stores the account.
+        return plain
     try:
-        missing = [str(row["channel"]) for row in session.query(_NOT_STORED)[0]]
+        channels = [str(row["channel"]) for row in session.query(_NOT_STORED)[0]]
     except (PrivilegeMissing, StatementFailed):
-        return start
-    words, named, name = start.partition(" FOR CHANNEL ")
-    affected = [channel for channel in missing if not named or literal(channel) == name]
+        return plain
+    affected = [channel for channel in channels if start.channel in (None, channel)]
     account = credentials.find(session, affected[0]) if len(affected) == 1 else None
     if account is None:
-        return start
-    channel = f"{named}{name}" if named else f" FOR CHANNEL {literal(affected[0])}"
-    return Statement(f"{words} USER = {literal(account.user)} PASSWORD = {MASK}{channel}", account.password)
+        return plain
+    (unnamed,) = altered(start, channel=None).sql(session.dialect)
+    login = f"USER = {literal(account.user)} PASSWORD = {MASK}"
+    return Statement(f"{unnamed} {login} FOR CHANNEL {literal(affected[0])}", account.password)
 
 
 def _first(session: FencedSession, *queries: str) -> ReplicationAccount | None:

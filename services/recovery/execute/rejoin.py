@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core import statements
 from services.recovery.core.commands import AttachCommand, StepResult
+from services.recovery.core.model.step import StepState
+from services.recovery.core.operations import Clone, Operations, PersistReadOnly, SetReadOnly
 from services.recovery.core.plan.positions import executed, missing, purged
 from services.recovery.execute.queries import ReplicationAccount, read_server
 from services.recovery.execute.replicas import await_connected
 from services.recovery.execute.roles import disable_wait
 from services.recovery.execute.session import FencedSession
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, change_unless_unknown, describe
+from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
 from services.recovery.execute.switchover import copied_channel
-from services.recovery.execute.waiting import looks
-from services.shared.mysql.dialect import Statement, literal
+from services.recovery.execute.waiting import polls
+from services.shared.mysql.dialect import Statement
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
@@ -39,25 +40,24 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if state.read_only is not True:
         return work.failed("it is writable")
     disable_wait(work)
-    after = tuple(each for each in work.command.step.statements if each == statements.FORGET_READ_ONLY)
+    after = work.command.step.operations_of(PersistReadOnly)
     if not any(channel.source == source and channel.replicating for channel in state.channels):
-        work.change_all(_pointing(work, state, source, after), after)
-    work.change_all(after)
+        _set_source(work, state, source, after)
+    work.send_all(after)
     return await_connected(work, source, None)
 
 
-def _pointing(
-    work: Work[AttachCommand], state: Instance, source: InstanceKey, after: tuple[str, ...]
-) -> Sequence[str | Statement]:
-    """Return the statements that configure the source of an instance; `after`: those that follow them."""
+def _set_source(work: Work[AttachCommand], state: Instance, source: InstanceKey, after: Operations) -> None:
+    """Configure and start the channel of an instance; `after`: the operations that follow."""
     if state.channels:
         by_gtid = replace(state, channels=tuple(replace(each, gtid_positioning=True) for each in state.channels))
-        return statements.repoint(by_gtid, state.channels[0].source, source)
+        work.send_all(statements.repoint(by_gtid, state.channels[0].source, source), after)
+        return
     like, account = _channel_like(work, source)
     if like is None or account is None:
         problem = "no channel or replication account to copy is known: set replication_user or credentials_query"
-        raise StepFailed(problem, (*statements.attach_shown(state, source), *after))
-    return statements.attach(state, source, like, account.password)
+        raise StepFailed(problem, work.command.step.operations)
+    work.send_all(statements.attach(state, source, like), after, account.password)
 
 
 def _channel_like(
@@ -96,9 +96,6 @@ def clone(work: AnyWork) -> StepResult:
         return work.done(f"it is already a copy of {donor_key}")
     if problem:
         return work.failed(f"{problem}; nothing was changed")
-    work.change(f"SET GLOBAL clone_valid_donor_list = {literal(str(donor_key))}")
-    work.change(statements.KEEP_READ_ONLY)
-    work.change(statements.ALLOW_CLONE)
     return _clone(work, donor_key)
 
 
@@ -123,15 +120,16 @@ def _is_copy(state: Instance, donor: Instance) -> bool:
 def _clone(work: AnyWork, donor: InstanceKey) -> StepResult:
     own = work.settings.connection
     account = work.credentials.cloning or ReplicationAccount(own.user, own.password)
-    text = f"CLONE INSTANCE FROM {literal(account.user)}@{literal(donor.host)}:{donor.port} IDENTIFIED BY '***'"
+    allow_donor, text = work.sql(Clone(donor, account.user))
+    work.session.change(allow_donor, work.guard, work.limits.statement)
+    work.send_all([operation for operation in work.command.step.operations if not isinstance(operation, Clone)])
     statement = Statement(text, account.password)
     try:
         work.session.change(statement, work.guard, work.limits.statement, progress_deadline=_LONGEST_CLONE)
     except StatementFailed as refused:
         if refused.number != _NOT_RESTARTED:
-            for restoring in (statements.FORGET_READ_ONLY, *statements.make_read_only(work.instance)):
-                change_unless_unknown(work, restoring)
-            return work.failed(f"{text}: {describe(refused)}", work.command.step.statements)
+            work.send_all((PersistReadOnly(False), SetReadOnly(True)))
+            return work.failed(f"{text}: {describe(refused)}", work.command.step.operations)
     except (ConnectionLost, ServerTimeout):
         work.guard.wait_on()  # Lost because the server restarts, or because the step was stopped.
     finally:
@@ -142,7 +140,7 @@ def _clone(work: AnyWork, donor: InstanceKey) -> StepResult:
 def _await_restart(work: AnyWork, donor: InstanceKey) -> StepResult:
     """Wait until the clone responds; it restarts automatically if it has a supervisor."""
     key, problem = work.instance.key, ""
-    for _ in looks(_LONGEST_RESTART):
+    for _ in polls(_LONGEST_RESTART):
         work.guard.wait_on()
         try:
             with work.settings.session(key) as session, work.settings.session(donor) as other:
@@ -153,4 +151,5 @@ def _await_restart(work: AnyWork, donor: InstanceKey) -> StepResult:
         except MysqlError as error:
             problem = describe(error)
     by_hand = (f"start mysqld at {key}", f"primacy rejoin {key}")
-    return work.failed(f"it was cloned but did not restart within {_LONGEST_RESTART}: {problem}", by_hand)
+    problem = f"it was cloned but did not restart within {_LONGEST_RESTART}: {problem}"
+    return StepResult(work.number, StepState.FAILED, error=problem, remaining=by_hand)

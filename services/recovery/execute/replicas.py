@@ -8,12 +8,21 @@ for its end. A replica that already has another source than the failed primary n
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core import statements
 from services.recovery.core.commands import ApplierCommand, FreezeCommand, StepResult
 from services.recovery.core.model.step import StepState
+from services.recovery.core.operations import (
+    ChangeSource,
+    Operation,
+    RequestPublicKey,
+    StartReplica,
+    StopReplica,
+    Threads,
+)
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.plan.replicate_from import changed_settings
 from services.recovery.execute.applier import (
@@ -29,14 +38,11 @@ from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
     Work,
-    describe,
     thread_errors,
     when_applied,
     why_not_applying,
 )
-from services.recovery.execute.waiting import looks
-from services.shared.mysql.change_source import change_channel, is_placed, placed
-from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
+from services.recovery.execute.waiting import polls
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -50,48 +56,50 @@ _NO_KEY: Final = 2061
 
 def repoint(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
-    successor = work.command.step.source or work.command.successor
+    source, successor = work.command.source, work.command.step.source or work.command.successor
     state = read_settings(work.session, work.read())
     channel = channel_from(state, successor)
-    if channel is None:
-        planned = statements.repoint(state, work.command.source, successor)
-    elif channel.replicating:
+    if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
-    else:
-        planned = statements.stop_and_start(state, channel)[1:]
-    without_gtid = any(is_placed(sql) for sql in planned)
-    stopped = not without_gtid and channel is None and not _receives(state, work.command.source)
-    if stopped and not applied_all(state, work.command.source):
-        # A re-point deletes the relay log; a new primary that does not log replicated changes cannot resend them.
-        when_applied(work, work.command.source)
-    before = channel_from(state, work.command.source)
-    if before is not None and not without_gtid and not work.session.dialect.mariadb:
-        end_waiting_appliers(work, before.name)
+    # From the new reading: the statement must repeat the current heartbeat period, or it resets it.
+    stop, change, start = statements.repoint(state, source, successor)
     try:
-        if without_gtid:
-            _repoint_from_landmark(work, planned)
+        if channel is not None:
+            work.send_all(statements.stop_and_start(state, channel)[1:])
+        elif change.needs_position:
+            _repoint_from_landmark(work, stop, change, start)
         else:
-            _repoint_by_gtid(work, planned, state, successor)
+            _repoint_by_gtid(work, state, stop, change, start)
     except StepFailed as failed:
         return work.later(failed)
-    return await_connected(work, successor, channel or before)
+    return await_connected(work, successor, channel or channel_from(state, source))
 
 
 def _repoint_by_gtid(
-    work: Work[ApplierCommand], planned: tuple[str, ...], state: Instance, successor: InstanceKey
+    work: AnyWork, state: Instance, stop: StopReplica, change: ChangeSource, start: StartReplica
 ) -> None:
     """Re-point a replica; only its IO thread if a backup prevents a stop of the applier."""
+    source, name = work.command.source, change.config.name
+    if not _receives(state, source) and not applied_all(state, source):
+        # A re-point deletes the relay log; a new primary that does not log replicated changes cannot resend them.
+        when_applied(work, source)
+    if not work.session.dialect.mariadb:
+        end_waiting_appliers(work, name)
     try:
-        work.change_all(planned)
+        work.send_all((stop, change, start))
     except StepFailed as failed:
-        channel, dialect = channel_from(state, work.command.source), work.session.dialect
-        if channel is None or not failed.error.endswith(f"({_BACKED_UP})"):
+        if failed.refusal is None or failed.refusal.number != _BACKED_UP:
             raise
-        point = statements.point(state, channel, successor, keep_position=True)
-        work.change_all((str(dialect.stop_io_thread(channel.name)), point, str(dialect.start_io_thread(channel.name))))
+        _change_receiver(work, name, ChangeSource(replace(change.config, keep_position=True)))
 
 
-def _repoint_from_landmark(work: Work[ApplierCommand], planned: tuple[str, ...]) -> None:
+def _change_receiver(work: AnyWork, channel: str, change: Operation) -> None:
+    work.send_all((StopReplica(Threads.IO, channel), change, StartReplica(Threads.IO, channel)))
+
+
+def _repoint_from_landmark(
+    work: Work[ApplierCommand], stop: StopReplica, change: ChangeSource, start: StartReplica
+) -> None:
     """Let a replica without GTID continue in the new primary's binary log, if it is at the common position.
 
     It is stopped when it has reached this position, or will not reach it. The IO thread stops first: events received at
@@ -99,18 +107,20 @@ def _repoint_from_landmark(work: Work[ApplierCommand], planned: tuple[str, ...])
     """
     landmark, source = work.command.recovery.landmark, work.command.source
     if landmark is None:
-        raise StepFailed("no common position of its binary log and that of the new primary is known", planned)
-    stop, *others = (placed(sql, landmark.successor) for sql in planned)
+        raise StepFailed(
+            "no common position of its binary log and that of the new primary is known", (stop, change, start)
+        )
+    others = change.at(landmark.successor), start
     await_place(work, lambda each: not _receives(each, source) or has_reached(each, source, landmark.failed))
-    work.change_all(statements.stop_receiving(work.instance, source), (stop, *others))
+    work.send_all(statements.stop_receiving(work.instance, source), (stop, *others))
     await_place(work, lambda each: applied_all(each, source) is True)
-    work.change_all((stop,), others)
+    work.send_all((stop,), others)
     if not is_exactly_at(work, work.read(), source, landmark.failed):
         at = f"{landmark.failed.file}:{landmark.failed.position}"
         raise StepFailed(
             f"it is not at {at} of {source}, the position of the new primary: it would miss or repeat changes"
         )
-    work.change_all(others)
+    work.send_all(others)
 
 
 def _receives(replica: Instance, source: InstanceKey) -> bool:
@@ -118,34 +128,33 @@ def _receives(replica: Instance, source: InstanceKey) -> bool:
     return channel is not None and channel.io_state is not ThreadState.OFF
 
 
-def await_connected(work: AnyWork, successor: InstanceKey, before: ReplicationChannel | None) -> StepResult:
-    channel, may_ask = None, work.session.channels_may_request_keys
-    for _ in looks(work.limits.connect_wait):
+def await_connected(work: AnyWork, source: InstanceKey, before: ReplicationChannel | None) -> StepResult:
+    """Wait until a re-pointed replica replicates; the outcome names settings of its channel that have changed."""
+    channel = await_replicating(work, source, work.limits.connect_wait)
+    if channel is None or not channel.replicating:
+        return work.failed(f"it was re-pointed to {source} but does not replicate: {thread_errors(channel)}")
+    changed = changed_settings(before, channel) if before is not None else ()
+    return work.done(
+        f"replicates from {source}" + (f"; settings that changed: {', '.join(changed)}" if changed else "")
+    )
+
+
+def await_replicating(work: AnyWork, source: InstanceKey, timeout: timedelta) -> ReplicationChannel | None:
+    """Return the channel from a source with its settings once both threads run, or as it is when the wait ends."""
+    channel, may_request_key = None, work.session.channels_may_request_keys
+    for _ in polls(timeout):
         state = work.read()
-        channel = channel_from(state, successor)
+        channel = channel_from(state, source)
         if channel is not None and channel.replicating:
-            return work.done(f"replicates from {successor}{_what_changed(work, state, successor, before)}")
-        if channel is not None and channel.io_errno == _NO_KEY and may_ask:
-            _ask_for_key(work, channel)
-            may_ask = False
-    return work.failed(f"it was re-pointed to {successor} but does not replicate: {thread_errors(channel)}")
-
-
-def _ask_for_key(work: AnyWork, channel: ReplicationChannel) -> None:
-    """Let a channel without TLS request the public key of its source, to encrypt the password.
-
-    `caching_sha2_password` needs it until the account has logged in once, so it does on a new source.
-    """
-    dialect = work.session.dialect
-    key = change_channel(dialect, channel.name, f"GET_{dialect.source_word}_PUBLIC_KEY = 1")
-    work.change_all((str(dialect.stop_io_thread(channel.name)), key, str(dialect.start_io_thread(channel.name))))
-
-
-def _what_changed(work: AnyWork, state: Instance, successor: InstanceKey, before: ReplicationChannel | None) -> str:
-    """Return the channel settings that changed during a re-point, as an addition to an outcome."""
-    after = channel_from(read_settings(work.session, state), successor)
-    changed = changed_settings(before, after) if before is not None and after is not None else ()
-    return f"; settings that changed: {', '.join(changed)}" if changed else ""
+            return channel_from(read_settings(work.session, state), source)
+        if channel is None or why_not_applying(state, source):
+            break
+        if work.command.step.undo:  # A cancellation rolls such a step back; any other one is completed.
+            work.guard.wait_on()
+        if channel.io_errno == _NO_KEY and may_request_key:
+            _change_receiver(work, channel.name, RequestPublicKey(channel.name))
+            may_request_key = False
+    return channel
 
 
 _STOPS: Final = 2
@@ -192,16 +201,14 @@ def _stopped(work: Work[FreezeCommand], state: Instance) -> Instance:
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
-    (sent,) = statements.freeze(state, source)
+    (stop,) = statements.freeze(state, source)
     for _ in range(_STOPS):
-        try:
-            ended = work.change_or_leave(sent)
-        except (StatementFailed, PrivilegeMissing) as error:
-            raise StepFailed(f"{sent}: {describe(error)}", (sent,)) from None
+        with work.attempt(stop):
+            ended = work.send_or_leave(stop)
         state = _at_rest(work, source)
         if not ended or not _receives(state, source):
             return state
-    raise StepFailed(f"it completed {sent}, and reports that it still receives", (sent,))
+    raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
 
 
 def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
@@ -248,7 +255,7 @@ def _without_partial_transaction(work: AnyWork, state: Instance, source: Instanc
     determined only after the IO thread has stopped.
     """
     within = work.limits.stopping if _receives(state, source) else work.limits.freeze
-    for _ in looks(within):
+    for _ in polls(within):
         state = without_partial_transaction(work, state, source)
         if not may_have_partial_transaction(work, state, source) or why_not_applying(state, source):
             break
@@ -272,5 +279,5 @@ def _left_alone(work: Work[FreezeCommand]) -> StepResult | None:
 
 def send_all(work: AnyWork) -> StepResult:
     """Send the statements of a step as planned; repeating them is harmless."""
-    work.change_all(work.command.step.statements)
+    work.send_all(work.command.step.operations)
     return work.done("all statements have taken effect")

@@ -26,7 +26,7 @@ from services.recovery.core.model.errors import LeaseLost
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, Statement
 from services.shared.mysql.errors import InvalidResponse, MysqlError, ServerTimeout, StatementFailed
-from services.shared.mysql.read_only import ADMIT, needs_writes, read_only_of
+from services.shared.mysql.read_only import read_only_of
 from services.shared.mysql.results import Row
 from services.shared.runtime.exclusive_resource import ExclusiveResource
 from services.shared.topology.instance import Instance
@@ -95,6 +95,10 @@ class FencedSession:
         """`await_answer` has taken the lock."""
         self.changed = False
         """A statement that changes the server was sent."""
+        self.unpromoted = False
+        """A promotion has read the server as read-only, and has not sent the operation that enables writes."""
+        self.progress = ""
+        """What a long wait has observed last, in one sentence."""
         self.running = ""
         """The changing statement without an answer yet; empty if there is none."""
         self._dialect: Dialect | None = None
@@ -179,13 +183,8 @@ class FencedSession:
             LeaseLost: Not allowed; nothing was sent.
             MysqlError: Refused, or no answer within the bound or `progress_deadline`.
         """
-        self._prepare(str(statement), guard, bound)
-        self._send(statement, guard, bound, progress_deadline)
-
-    def _prepare(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
         self.take(guard)
-        if self.dialect.mariadb and needs_writes(statement):
-            self._send(ADMIT, guard, bound)
+        self._send(statement, guard, bound, progress_deadline)
 
     def change_or_leave(
         self, statement: str | Statement, guard: LeaseGuard, bound: timedelta, within: timedelta
@@ -205,7 +204,7 @@ class FencedSession:
         Raises:
             LeaseLost, MysqlError: As `change`, or the server does not respond on a new connection.
         """
-        self._prepare(str(statement), guard, bound)
+        self.take(guard)
         sql = statement if isinstance(statement, str) else statement.sql()
         self._connection.set_read_timeout(within)
         guard.check(nanoseconds(bound))
@@ -239,13 +238,19 @@ class FencedSession:
         if not self._taken:
             self._take(guard)
 
+    def companion(self, settings: ConnectionSettings) -> FencedSession:
+        """Return a second session, not open, that acts under the lock of this one while this one waits."""
+        companion = FencedSession(self.key, settings, self.token, self.servers)
+        companion._taken = True
+        return companion
+
     def take_if_free(self) -> None:
         """Take the lock in advance, unless another executor has a session here: then `take` does it under the lease.
 
         Raises:
             MysqlError: Refused, or no answer in time.
         """
-        state, others = self._look()
+        state, others = self._try_lock()
         self._taken = state["got"] == 1 and not others
         if state["got"] == 1 and others:
             self.query(_GIVE_BACK)
@@ -288,7 +293,7 @@ class FencedSession:
 
     def _take(self, guard: LeaseGuard) -> None:
         """Take the lock; first kill the sessions of older executors, if there are any."""
-        state, named = self._look()
+        state, named = self._try_lock()
         holder = None if state["got"] == 1 else state["holder"]
         own = self._own_sessions() if named or holder is not None else frozenset()
         others = [(connection_id, token) for connection_id, token in named if connection_id in own]
@@ -330,7 +335,7 @@ class FencedSession:
             if guard.now_ns() >= until_ns:
                 raise StatementFailed(str(self.key), 0, f"the lock {LOCK!r} is held by another session")
 
-    def _look(self) -> tuple[Row, list[tuple[int, int | None]]]:
+    def _try_lock(self) -> tuple[Row, list[tuple[int, int | None]]]:
         """Try the lock; return the result, and the sessions of other executors with their tokens."""
         if self.dialect.mariadb:
             return self.query(_TAKE)[0][0], []
@@ -384,7 +389,7 @@ def end_statement(key: InstanceKey, settings: ConnectionSettings, connection_id:
         side.close()
 
 
-_LANE: Final = 2
+_OPENING_THREADS: Final = 2
 """Number of threads that open them; no step waits for them."""
 
 
@@ -439,7 +444,7 @@ class IdleSessions:
 
     def __init__(self, make: Callable[[InstanceKey, int], FencedSession]) -> None:
         self._make = make
-        self._lane = ThreadPoolExecutor(_LANE, thread_name_prefix="standing")
+        self._pool = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="standing")
         self._sessions: dict[InstanceKey, FencedSession] = {}
         self._opening: set[InstanceKey] = set()
         self._stopped = False
@@ -453,7 +458,7 @@ class IdleSessions:
         for each in instances:
             if each.reading.last_check_valid and each.key not in self._sessions and each.key not in self._opening:
                 self._opening.add(each.key)
-                self._lane.submit(self._open, each.key, token)
+                self._pool.submit(self._open, each.key, token)
 
     def take(self, key: InstanceKey, token: int) -> FencedSession | None:
         """Return the session on a server, which then belongs to the caller; None = there is none."""
@@ -466,7 +471,7 @@ class IdleSessions:
     def stop(self) -> None:
         """Close all sessions; one that is being opened is closed as soon as it is open."""
         self._stopped = True
-        self._lane.shutdown(wait=False, cancel_futures=True)
+        self._pool.shutdown(wait=False, cancel_futures=True)
         self.keep((), 0)
 
     def _open(self, key: InstanceKey, token: int) -> None:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final, Generic, TypeVar
@@ -17,64 +18,67 @@ from services.recovery.core.commands import (
     ApplierCommand,
     ApplierResult,
     Command,
-    FenceResult,
     StepResult,
     VerifyCommand,
 )
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.operations import (
+    KillSessions,
+    Operation,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+    sql_of,
+)
 from services.recovery.core.plan.positions import applied_all, channel_from, executed, missing, received
-from services.recovery.core.plan.steps import KILL_SESSIONS
 from services.recovery.execute.queries import (
     Credentials,
-    how_read_only,
-    read_semi_sync,
     read_server,
-    starts_receiver,
-    who_may_write,
     with_account,
 )
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.execute.waiting import ProgressDeadline, looks
+from services.recovery.execute.waiting import ProgressDeadline, polls
 from services.shared.mysql.dialect import Statement
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, is_abbreviated, parse_gtid_set
+from services.shared.mysql.read_only import ADMIT
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 
-_STILL_STOPPING: Final = "its replication has not stopped yet"
 _UNKNOWN_VARIABLE: Final = 1193
 LOCK_WAIT_TIMEOUT: Final = 1205
-_LOCK_WAIT: Final = timedelta(seconds=1)
-"""The shortest lock timeout that servers support."""
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
 _KEPT_USERS: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
 _SESSIONS: Final = (
-    "SELECT ID AS id, USER AS user, COMMAND AS command, SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me,"
-    " CONNECTION_ID() AS mine FROM "
+    "SELECT ID AS id, USER AS user, COMMAND AS command, STATE AS state,"
+    " SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me, CONNECTION_ID() AS mine FROM "
 )
-_LOCKED: Final = "SHOW GLOBAL VARIABLES LIKE 'offline_mode'"
-_BINLOG_CACHES: Final = "SHOW GLOBAL STATUS LIKE 'Binlog%cache_use'"
-_CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
+
+
+class StillStopping(StatementFailed):
+    """Replication has not stopped in time; the server still completes the statement."""
 
 
 class StepFailed(Exception):
     """A step cannot be completed, because the server refused a statement or is in another state than expected.
 
     Attributes:
-        remaining: The statements that were not run, first the refused one; their secrets are hidden.
+        remaining: The operations that were not completed, first the refused one.
+        refusal: The error of the server, if there was one.
     """
 
-    def __init__(self, error: str, remaining: Iterable[str | Statement] = ()) -> None:
+    def __init__(self, error: str, remaining: Iterable[Operation] = (), refusal: MysqlError | None = None) -> None:
         super().__init__(error)
         self.error = error
-        self.remaining = tuple(map(str, remaining))
+        self.remaining = tuple(remaining)
+        self.refusal = refusal
 
 
 CommandT_co = TypeVar("CommandT_co", bound=Command, covariant=True)
@@ -107,24 +111,64 @@ class Work(Generic[CommandT_co]):
     def read(self) -> Instance:
         return read_server(self.session, self.instance)
 
-    def change(self, statement: str | Statement, bound: timedelta | None = None) -> None:
-        """Send one statement under the lease.
+    def sql(self, *operations: Operation) -> tuple[str, ...]:
+        return sql_of(operations, self.session.dialect)
+
+    def send(self, operation: Operation, bound: timedelta | None = None, password: str | None = None) -> None:
+        """Send one operation under the lease.
+
+        Args:
+            bound: Longest time for each of its statements.
+            password: Replaces the mask in its statements.
 
         Raises:
-            StatementFailed: It was refused, or replication has not stopped yet, which the server still completes.
             LeaseLost, MysqlError: See `FencedSession.change`.
         """
-        if isinstance(statement, str) and statement.startswith(("STOP ", "START ")):
-            if not self.change_or_leave(statement, self.limits.stopping):
-                raise StatementFailed(str(self.instance.key), 0, _STILL_STOPPING)
-            return
-        self.session.change(statement, self.guard, bound or self.limits.statement)
+        match operation:
+            case KillSessions():
+                end_application_sessions(self)
+            case StopReplica() | StartReplica():
+                if not self.send_or_leave(operation, self.limits.stopping):
+                    raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
+            case SetSemiSync():
+                self._set_semi_sync(operation, bound or self.limits.semi_sync)
+            case _:
+                bound = bound or self.limits.statement
+                if operation.enables_writes:
+                    self.admit(bound)
+                for sql in self.sql(operation):
+                    self.session.change(Statement(sql, password), self.guard, bound)
 
-    def change_or_leave(self, statement: str, within: timedelta | None = None) -> bool:
-        """Send a statement; return whether it ended in time. If not, the server still completes it."""
-        limits = self.limits
-        sent = with_account(self.session, self.credentials, statement) if starts_receiver(statement) else statement
-        return self.session.change_or_leave(sent, self.guard, limits.stopping, within or limits.stop)
+    def send_or_leave(self, operation: Operation, within: timedelta | None = None) -> bool:
+        """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
+        statement: str | Statement
+        if isinstance(operation, StartReplica):
+            statement = with_account(self.session, self.credentials, operation)
+            if Threads.SQL in operation.threads:
+                self.admit(self.limits.stopping)
+        else:
+            (statement,) = self.sql(operation)
+        return self.session.change_or_leave(statement, self.guard, self.limits.stopping, within or self.limits.stop)
+
+    def admit(self, bound: timedelta) -> None:
+        """End the part of `RefuseAllWrites` that goes beyond `read_only`, and that would also bind the applier."""
+        if self.session.dialect.mariadb:
+            self.session.change(ADMIT, self.guard, bound)
+
+    def _set_semi_sync(self, switch: SetSemiSync, bound: timedelta) -> None:
+        """Set the variables, under their older names on a new server that has loaded the older plugin."""
+        older_names = switch.sql_for_plugin(self.session.dialect, "master", "slave")
+        for statement, older in zip(self.sql(switch), older_names, strict=True):
+            try:
+                self.session.change(statement, self.guard, bound)
+            except StatementFailed as error:
+                if error.number != _UNKNOWN_VARIABLE:
+                    raise
+                self.session.change(older, self.guard, bound)
+
+    def limit_lock_waits(self, timeout: timedelta) -> None:
+        """Set how long statements wait for a lock, in whole seconds: a waiting one may block every commit."""
+        self.session.query(f"SET SESSION lock_wait_timeout = {timeout.total_seconds():.0f}")
 
     @property
     def number(self) -> int:
@@ -134,121 +178,52 @@ class Work(Generic[CommandT_co]):
         """Return a successful result; steps with more data have their own result type."""
         return StepResult(self.number, StepState.DONE, outcome, reading=reading, remaining=tuple(remaining))
 
-    def failed(self, error: str, remaining: Sequence[str] = (), reading: Instance | None = None) -> StepResult:
-        return StepResult(self.number, StepState.FAILED, error=error, remaining=tuple(remaining), reading=reading)
+    def failed(self, error: str, remaining: Sequence[Operation] = (), reading: Instance | None = None) -> StepResult:
+        return StepResult(self.number, StepState.FAILED, error=error, remaining=self.sql(*remaining), reading=reading)
 
     def later(self, failed: StepFailed) -> StepResult:
         """Return the result that postpones the step if replication has not stopped yet; otherwise raise the error."""
-        if _STILL_STOPPING not in failed.error:
+        if not isinstance(failed.refusal, StillStopping):
             raise failed
-        return StepResult(self.number, StepState.SKIPPED, _STILL_STOPPING)
+        return StepResult(self.number, StepState.SKIPPED, failed.refusal.problem)
 
-    def change_all(self, planned: Sequence[str | Statement], then: Iterable[str] = ()) -> None:
-        """Send statements in order.
-
-        Args:
-            then: The statements that the caller sends afterwards.
+    def send_all(
+        self, operations: Sequence[Operation], then: Iterable[Operation] = (), password: str | None = None
+    ) -> None:
+        """Send operations in order; `then`: those that the caller sends afterwards.
 
         Raises:
             StepFailed: One was refused.
             LeaseLost, MysqlError: See `FencedSession.change`.
         """
-        for place, statement in enumerate(planned):
-            try:
-                self.change(statement)
-            except (StatementFailed, PrivilegeMissing) as error:
-                raise StepFailed(f"{statement}: {describe(error)}", (*planned[place:], *then)) from None
+        for index, operation in enumerate(operations):
+            with self.attempt(*operations[index:], *then):
+                self.send(operation, password=password)
+
+    @contextmanager
+    def attempt(self, operation: Operation, *then: Operation) -> Iterator[None]:
+        """Turn a refusal by the server into `StepFailed`, with this operation and the following ones as remaining."""
+        try:
+            yield
+        except (StatementFailed, PrivilegeMissing) as error:
+            raise StepFailed(
+                f"{'; '.join(self.sql(operation))}: {describe(error)}", (operation, *then), error
+            ) from None
 
 
 AnyWork = Work[Command]
 
 
-def fence(work: AnyWork) -> StepResult:
-    """Make a former primary read-only, kill application sessions, and read the server."""
-    sent = statements.make_read_only(_as_it_waits(work))
-    if statements.ACCEPT_CLIENTS not in sent and _is_locked(work):
-        sent = (*sent, statements.ACCEPT_CLIENTS)
-    ended = 0
-    for place, statement in enumerate(sent):
-        try:
-            ended += _change_despite_locks(work, statement)
-        except (StatementFailed, PrivilegeMissing) as error:
-            remaining, problem = (*sent[place:], KILL_SESSIONS), f"{statement}: {describe(error)}"
-            return FenceResult(work.number, StepState.FAILED, error=problem, remaining=remaining, refused=True)
-    ended += end_application_sessions(work)
-    state, wrote = work.read(), _wrote_since_start(work)
-    outcome, who = f"read-only; application sessions closed: {ended}", None
-    if state.flavor is Flavor.MARIADB:  # This statement killed them, and does not return their number.
-        who = who_may_write(work.session)
-        outcome = f"{how_read_only(who)}; application sessions were closed"
-    return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(who))
-
-
-def _change_despite_locks(work: AnyWork, statement: str) -> int:
-    """Send a statement of a fence; return how many application sessions had to be killed for it.
-
-    On MySQL, `LOCK TABLES` or a long statement blocks `read_only` for as long as it lasts.
-    """
-    if work.session.dialect.mariadb:
-        change_unless_unknown(work, statement)  # It kills them first.
-        return 0
-    work.session.query(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT.total_seconds():.0f}")
-    try:
-        change_unless_unknown(work, statement, None if "_semi_sync_" in statement else _LOCK_WAIT * 1.5)
-    except StatementFailed as error:
-        if error.number != LOCK_WAIT_TIMEOUT:
-            raise
-        ended = end_application_sessions(work)
-        change_unless_unknown(work, statement)
-        return ended
-    return 0
-
-
-def _is_locked(work: AnyWork) -> bool:
-    """Return whether applications are locked out because a fence was started but not completed."""
-    return any(row["Value"] == "ON" for row in work.session.query(_LOCKED)[0])
-
-
-def _as_it_waits(work: AnyWork) -> Instance:
-    """Return a primary with its current semi-synchronous settings, which are read again if they may have changed.
-
-    A restarted primary may wait for acknowledgements again. The list of acknowledging replicas is not read: the server
-    must become read-only as fast as possible.
-    """
-    switched_off = work.instance.semi_sync.source_enabled is False
-    return read_semi_sync(work.session, work.instance) if switched_off else work.instance
-
-
-def _wrote_since_start(work: AnyWork) -> bool | None:
-    """Return whether the server has written transactions of its own since its start; None = not reported.
-
-    Every transaction of a client uses one of two caches before it is written, and both are counted.
-    """
-    counted = work.session.query(_BINLOG_CACHES)[0]
-    counts = [int(row["Value"]) for row in counted if row["Variable_name"].lower() in _CACHE_COUNTERS]
-    return any(counts) if len(counts) == len(_CACHE_COUNTERS) else None
-
-
-def change_unless_unknown(work: AnyWork, statement: str, bound: timedelta | None = None) -> None:
-    """Send a statement; if the server has another version of the semi-sync plugin, use its variable names."""
-    bound = bound or (work.limits.semi_sync if "_semi_sync_" in statement else work.limits.fence_statement)
-    try:
-        work.change(statement, bound)
-    except StatementFailed as error:
-        older = statement.replace("_source_", "_master_").replace("_replica_", "_slave_")
-        if error.number != _UNKNOWN_VARIABLE or older == statement:
-            raise
-        work.change(older, bound)
-
-
 def end_application_sessions(work: AnyWork) -> int:
-    found = application_sessions(work)
-    return sum(work.session.kill(int(row["id"]), work.guard) for row in found)
+    return sum(work.session.kill(int(row["id"]), work.guard) for row in application_sessions(work))
 
 
 def application_sessions(work: AnyWork) -> list[Row]:
-    dialect = work.session.dialect
-    return [row for row in work.session.query(f"{_SESSIONS}{dialect.processlist}")[0] if _is_application(row)]
+    return [row for row in sessions(work) if _is_application(row)]
+
+
+def sessions(work: AnyWork) -> Sequence[Row]:
+    return work.session.query(f"{_SESSIONS}{work.session.dialect.processlist}")[0]
 
 
 def _is_application(row: Row) -> bool:
@@ -259,7 +234,7 @@ def _is_application(row: Row) -> bool:
 def when_applied(work: AnyWork, source: InstanceKey) -> Instance:
     """Return a replica that no longer receives, after it has applied everything or its applier has stopped."""
     state = work.instance
-    for _ in looks(work.limits.freeze):
+    for _ in polls(work.limits.freeze):
         work.guard.wait_on()
         state = work.read()
         channel = channel_from(state, source)
@@ -283,7 +258,7 @@ def drain(work: Work[ApplierCommand]) -> StepResult:
         return _stuck(work, f"it no longer has {missing(target, has)}, which it had received")
     if not missing(target, applied):
         return work.done("its relay log had already been applied")
-    work.change_all(statements.drain(state))
+    work.send_all(work.command.step.operations)
     return _await_applied(work, state, target, source)
 
 
@@ -300,7 +275,7 @@ def catch_up(work: Work[ApplierCommand]) -> StepResult:
         return _applied(work, f"it has all transactions of {interim}", state)
     channel = channel_from(state, interim)
     if channel is None or not channel.replicating:
-        work.change_all(statements.catch_up(state, work.command.source, interim))
+        work.send_all(statements.catch_up(state, work.command.source, interim))
     return _await_applied(work, work.read(), target, interim)
 
 
@@ -332,15 +307,15 @@ def _await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet,
         if problem:
             applied = executed(state)
             left_over = missing(target, applied) if applied is not None else target
-            return _stuck(work, f"{problem}; still to apply: {left_over}", work.command.step.statements)
+            return _stuck(work, f"{problem}; still to apply: {left_over}", work.command.step.operations)
 
 
 def _applied(work: AnyWork, outcome: str, state: Instance) -> StepResult:
     return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
 
 
-def _stuck(work: AnyWork, error: str, remaining: Sequence[str] = ()) -> StepResult:
-    return ApplierResult(work.number, StepState.FAILED, error=error, remaining=tuple(remaining), stuck=True)
+def _stuck(work: AnyWork, error: str, remaining: Sequence[Operation] = ()) -> StepResult:
+    return ApplierResult(work.number, StepState.FAILED, error=error, remaining=work.sql(*remaining), stuck=True)
 
 
 class ApplierWatch:

@@ -36,8 +36,18 @@ from services.recovery.core.commands import (
 )
 from services.recovery.core.model.errors import GivenUp
 from services.recovery.core.model.step import StepState
+from services.recovery.core.operations import (
+    ChangeSource,
+    Operations,
+    RefuseAllWrites,
+    SetReadLock,
+    SetReadOnly,
+    SetSemiSync,
+    StartReplica,
+)
 from services.recovery.core.plan.positions import by_position, channel_from, executed, missing
 from services.recovery.execute.applier import catch_up_by_position, reaches
+from services.recovery.execute.fence import fence, force_read_only
 from services.recovery.execute.queries import (
     ReplicationAccount,
     changes_data,
@@ -49,7 +59,6 @@ from services.recovery.execute.queries import (
     who_may_write,
 )
 from services.recovery.execute.replicas import await_connected, repoint
-from services.recovery.execute.roles import set_switches, switches_of
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import (
     LOCK_WAIT_TIMEOUT,
@@ -57,16 +66,13 @@ from services.recovery.execute.steps import (
     StepFailed,
     Work,
     catch_up,
-    change_unless_unknown,
     describe,
     end_application_sessions,
-    fence,
 )
-from services.recovery.execute.waiting import looks
+from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.privileges import Task, missing_privileges
-from services.shared.mysql.read_only import ADMIT, LOCK_ALL, UNLOCK_ALL, lock_out
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -102,7 +108,7 @@ def _catch_up_with_blocked(work: Work[ApplierCommand], key: InstanceKey) -> Step
                 if state.read_only is not True:
                     return work.failed(f"{key} is writable again")
                 position = state.executed_gtid_set
-                if _has(replace(state, executed_gtid_set=result.gtid_set or ""), position):
+                if has_executed(replace(state, executed_gtid_set=result.gtid_set or ""), position):
                     return replace(result, source_gtid_set=position)
                 if time.monotonic() >= deadline:
                     return work.failed(f"{key} is read-only but still writes to its binary log")
@@ -156,10 +162,10 @@ def _why_behind(work: AnyWork, source: FencedSession, replica: FencedSession, ti
 def _soon_has(replica: FencedSession, state: Instance, position: str, within: timedelta) -> bool:
     # Read first: MariaDB can wait only for replicated transactions, not for those the server wrote itself.
     wait = replica.dialect.wait_for_gtids(position, within)
-    return _has(state, position) or replica.query(wait.sql(), within=timedelta(seconds=3))[0][0]["done"] == 0
+    return has_executed(state, position) or replica.query(wait.sql(), within=timedelta(seconds=3))[0][0]["done"] == 0
 
 
-def _has(replica: Instance, position: str) -> bool:
+def has_executed(replica: Instance, position: str) -> bool:
     wanted, applied = executed(replace(replica, executed_gtid_set=position)), executed(replica)
     return wanted is not None and applied is not None and not missing(wanted, applied)
 
@@ -175,14 +181,15 @@ _WAITING: Final = (
 
 def block_every_account(work: AnyWork) -> None:
     """Wait for running commits, then kill all application sessions, and hold the lock from then on."""
+    work.limit_lock_waits(work.limits.block_wait)
     progress_deadline = work.limits.block_wait + timedelta(seconds=1)
     try:
-        work.change(LOCK_ALL, progress_deadline)
+        work.send(SetReadLock(True), progress_deadline)
     except StatementFailed as error:
         if error.number != LOCK_WAIT_TIMEOUT:
             raise  # Otherwise the next statements kill a session that blocks it.
-    for statement in (*statements.make_read_only(work.instance), LOCK_ALL):
-        work.change(statement, progress_deadline)
+    for operation in (*work.command.step.operations_of(RefuseAllWrites), SetReadLock(True)):
+        work.send(operation, progress_deadline)
 
 
 def fence_former(work: Work[FenceCommand]) -> StepResult:
@@ -190,7 +197,7 @@ def fence_former(work: Work[FenceCommand]) -> StepResult:
     result = fence(work)
     state = result.reading
     in_hurry = work.command.urgent or state is None or not state.replicating
-    if in_hurry or state is None or not statements.dialect_of(state).mariadb:
+    if in_hurry or state is None or not work.session.dialect.mariadb:
         return result
     return replace(result, outcome=f"{result.outcome}{_unblock(work)}")
 
@@ -200,9 +207,9 @@ def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
     successor = work.command.successor
     channel = channel_from(work.read(), successor)
     if channel is None:
-        work.change(UNLOCK_ALL)  # Its channel is configured now; the server refuses this under the lock.
+        work.send(SetReadLock(False))  # Its channel is configured now; the server refuses this under the lock.
         return _kept_apart(work, lambda: repoint(work))
-    kept_out = _unblock(work, (str(work.session.dialect.start_replica()),))
+    kept_out = _unblock(work, (StartReplica(),))
     result = _kept_apart(work, lambda: await_connected(work, successor, channel))
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
@@ -212,21 +219,21 @@ def unblock(work: AnyWork, outcome: str) -> StepResult:
     return work.done(f"{outcome}{_unblock(work)}")
 
 
-def _unblock(work: AnyWork, start: tuple[str, ...] = ()) -> str:
+def _unblock(work: AnyWork, start: Operations = ()) -> str:
     """Release the lock on a server that becomes a replica, and keep out clients that still write to it.
 
     Return an addition to the outcome.
     """
-    for statement in (LOCK_ALL, ADMIT):
-        work.change(statement, work.limits.block_wait)
+    work.send(SetReadLock(True), work.limits.block_wait)
+    work.admit(work.limits.block_wait)
     clients, refused = _still_writing(work), None
     try:
-        work.change_all(start)
+        work.send_all(start)
     except StepFailed as failed:
         refused = failed
     if clients or refused:
         _lock_out(work)
-    work.change(UNLOCK_ALL, work.limits.fence_statement)  # A fence has at most 5 s for all of this.
+    work.send(SetReadLock(False), work.limits.fence_statement)  # A fence has at most 5 s for all of this.
     if refused:
         raise refused
     if not clients:
@@ -247,18 +254,20 @@ def _kept_apart(work: AnyWork, follow: Callable[[], StepResult]) -> StepResult:
 
 
 def _lock_out(work: AnyWork) -> None:
-    work.change(lock_out(statements.refuse_writes(work.instance), replicates=True), work.limits.fence_statement)
+    work.send(
+        RefuseAllWrites(administrators=work.instance.super_read_only, replicates=True), work.limits.fence_statement
+    )
 
 
 def _still_writing(work: AnyWork) -> tuple[str, ...]:
-    for _ in looks(_WATCH):
+    for _ in polls(_WATCH):
         waiting = work.session.query(_WAITING)[0]
         if waiting:
             return tuple(str(row["client"]) for row in waiting)
     return ()
 
 
-_LAST_LOOK: Final = timedelta(seconds=2)
+_LAST_CHECK: Final = timedelta(seconds=2)
 """Longest wait for the target to keep up again right before writes are blocked; covered by the hold of BLOCK."""
 _WRITING: Final = (
     "SELECT trx_mysql_thread_id AS id, COALESCE(TIMESTAMPDIFF(SECOND,"
@@ -300,7 +309,7 @@ def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
 def block(work: AnyWork) -> StepResult:
     """Make a primary read-only. Sessions that block this for too long are killed.
 
-    A commit that waits for an acknowledgement blocks it too, and is released last: see `make_read_only`.
+    A commit that waits for an acknowledgement blocks it too, and is released last: see `force_read_only`.
     """
     state = work.read()
     mariadb = work.session.dialect.mariadb
@@ -310,14 +319,13 @@ def block(work: AnyWork) -> StepResult:
     behind = "" if state.read_only else _why_not_yet(work)
     if behind:
         return StepResult(work.number, StepState.SKIPPED, behind)
-    work.session.query(f"SET SESSION lock_wait_timeout = {work.limits.block_wait.total_seconds():.0f}")
     work.session.take(work.guard)
     began = time.monotonic()
     if mariadb:
         block_every_account(work)
         outcome = "read-only for every account; application sessions were closed"
     else:
-        outcome = f"read-only; application sessions closed: {_block(work, state)}"
+        outcome = f"read-only; application sessions closed: {force_read_only(work, work.limits.block_wait)}"
     position = work.read().executed_gtid_set
     since = timedelta(seconds=time.monotonic() - began)
     return BlockResult(work.number, StepState.DONE, outcome, gtid_set=position, since=since)
@@ -329,25 +337,9 @@ def _why_not_yet(work: AnyWork) -> str:
     The target kept up a moment ago; since then a channel was configured and an intent written.
     """
     try:
-        return why_behind(work, work.session, work.settings.session(work.command.successor), _LAST_LOOK)
+        return why_behind(work, work.session, work.settings.session(work.command.successor), _LAST_CHECK)
     except GivenUp as given_up:
         return f"stopped waiting: {given_up}"
-
-
-def _block(work: AnyWork, state: Instance) -> int:
-    progress_deadline = work.limits.block_wait + timedelta(seconds=1)
-    try:
-        work.change(str(work.session.dialect.set_read_only(True)), progress_deadline)
-    except StatementFailed as error:
-        if error.number != LOCK_WAIT_TIMEOUT:
-            raise
-    else:
-        return 0
-    # Killed first, so that no application gets a successful commit that the replicas may lack.
-    ended = end_application_sessions(work)
-    for statement in statements.make_read_only(work.instance):
-        change_unless_unknown(work, statement, progress_deadline)
-    return ended
 
 
 def demote(work: AnyWork) -> StepResult:
@@ -359,9 +351,9 @@ def demote(work: AnyWork) -> StepResult:
         if like is None or account is None:
             outcome = f"no channel or replication account to copy is known: it has no channel from {successor}"
         else:
-            work.change_all(statements.drop_left_over(state))
-            change = statements.demote(state, successor, like, account.password, account.user)
-            work.session.change(change, work.guard, work.limits.statement)
+            work.send_all(statements.drop_left_over(state))
+            change = statements.demote(state, successor, like, account.user)
+            work.send(change, password=account.password)
     return work.done(outcome)
 
 
@@ -369,7 +361,7 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary; an old primary uses its configured channel."""
     if work.instance.key != work.command.source:
         return repoint(work)
-    sent = work.command.step.statements
+    start = work.command.step.operations_of(StartReplica)
     extra = _written_alone(work)
     if extra:
         end_application_sessions(work)
@@ -378,10 +370,10 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
         return ErrantResult(work.number, StepState.FAILED, error=problem, remaining=left, errant=extra)
     _place(work)
     mariadb = work.session.dialect.mariadb
-    if not sent[-1].startswith("START"):
+    if not start:
         outcome = "its channel, if any, starts at the position of the new primary; it is not started"
         return unblock(work, outcome) if mariadb else work.done(outcome)
-    set_switches(work, switches_of(sent), sent[-1:])
+    work.send_all(work.command.step.operations_of(SetSemiSync), start)
     if mariadb:
         return follow_and_unblock(work)
     end_application_sessions(work)
@@ -412,13 +404,13 @@ def _place(work: Work[ApplierCommand]) -> None:
     begins = channel.read_position if channel is not None else None
     if landmark is None or channel is None or begins is None or begins.file != statements.NOT_YET_KNOWN.file:
         return
-    planned = (statements.point(state, channel, successor, landmark.successor),)
+    planned = (ChangeSource.of(channel, successor, landmark.successor),)
     end = end_of_log(work.session)
     if end is None or changes_data(work.session, landmark.failed, end):
         at = f"{landmark.failed.file}:{landmark.failed.position}"
         problem = f"its binary log has grown since it became read-only at {at}: compare its data with {successor}"
         raise StepFailed(problem, planned)
-    work.change_all(planned)
+    work.send_all(planned)
 
 
 def copied_channel(
@@ -437,18 +429,14 @@ def copied_channel(
 
 
 def restore(work: AnyWork) -> StepResult:
-    """Undo the changes of earlier steps, with the statements recorded in their intents."""
-    outcome, planned = "as before the switchover", work.command.step.statements
-    read_only = statements.refuse_writes(work.instance)
-    is_read_only = read_only in planned and work.read().read_only is True
-    for place, statement in enumerate(planned):
-        if is_read_only and statement == read_only:
+    """Undo the changes of earlier steps, with the operations recorded in their intents."""
+    outcome, operations = "as before the switchover", work.command.step.operations
+    for index, operation in enumerate(operations):
+        if isinstance(operation, SetReadOnly) and operation.read_only and work.read().read_only:
             continue  # A promotion may have failed for lack of the privilege that this needs.
-        try:
-            if not statement.startswith("START "):
-                change_unless_unknown(work, statement)
-            elif not work.change_or_leave(statement, work.limits.stopping):
-                outcome = f"{statement} was sent, and takes effect when its IO thread has stopped"
-        except StatementFailed as error:
-            return work.failed(f"{statement}: {error}", planned[place:])
+        with work.attempt(*operations[index:]):
+            if not isinstance(operation, StartReplica):
+                work.send(operation)
+            elif not work.send_or_leave(operation, work.limits.stopping):
+                outcome = f"{work.sql(operation)[0]} was sent, and takes effect when its IO thread has stopped"
     return work.done(outcome)

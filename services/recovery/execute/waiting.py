@@ -21,7 +21,7 @@ from services.shared.topology.key import InstanceKey
 _PAUSES_S: Final = (0.005, 0.01, 0.02, 0.05, 0.1)
 
 
-def looks(within: timedelta) -> Iterator[None]:
+def polls(within: timedelta) -> Iterator[None]:
     """Yield for each poll: at once, after growing pauses, and a last time at the timeout."""
     deadline = time.monotonic() + within.total_seconds()
     yield

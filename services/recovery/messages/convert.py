@@ -9,19 +9,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import reduce
+from operator import or_
+from types import GenericAlias
 from typing import Any, Final
 
+import msgspec
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.recovery.v1 import change_pb2, policy_pb2
+from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.change.outcome import has_no_effect, last_attempt
 from services.recovery.core.gates.attempts import Attempt
 from services.recovery.core.lease import LeaseState
-from services.recovery.core.model.change import ChangeAction, ChangePlan, ChangeStep
+from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
@@ -32,7 +36,9 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.operations import Operation, Wait
 from services.recovery.policy import EffectiveState
+from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import (
@@ -59,36 +65,61 @@ kind_from_proto = enum_mapping(RecoveryKind, pb.RecoveryKind.DESCRIPTOR)[1]
 state_from_proto = enum_mapping(RecoveryState, pb.Recovery.State.DESCRIPTOR)[1]
 _step_kind = enum_mapping(StepKind, pb.StepKind.DESCRIPTOR)[1]
 _step_state = enum_mapping(StepState, pb.Step.State.DESCRIPTOR, StepState.UNKNOWN)[1]
-_change_action = enum_mapping(ChangeAction, change_pb2.ChangeAction.DESCRIPTOR)[1]
 _CHANGE_STATES: Final = {
-    RecoveryState.RUNNING: change_pb2.TopologyChange.STATE_RUNNING,
-    RecoveryState.SUCCEEDED: change_pb2.TopologyChange.STATE_SUCCEEDED,
-    RecoveryState.SUCCEEDED_WITH_LOSSES: change_pb2.TopologyChange.STATE_PARTLY,
+    RecoveryState.RUNNING: pb.TopologyChange.STATE_RUNNING,
+    RecoveryState.SUCCEEDED: pb.TopologyChange.STATE_SUCCEEDED,
+    RecoveryState.SUCCEEDED_WITH_LOSSES: pb.TopologyChange.STATE_PARTLY,
 }
 """The states of a change; one in which no lane succeeded is undone or failed."""
 
 _step_to_proto, _step_from_proto = mapping(
-    Step, pb.Step, names={"undo": "undo_statements", "planned": "planned_step", "hold": ""}
+    Step,
+    pb.Step,
+    names={"planned": "planned_step", **dict.fromkeys(("hold", "operations", "undo", "dialect"), "")},
+    without=("statements", "undo_statements", "wait", "operations"),
 )
+
+
+def _union_of_subclasses(base: type) -> Any:
+    return reduce(or_, map(_union_of_subclasses, base.__subclasses__()), base)
+
+
+_Stored: Any = GenericAlias(tuple, (_union_of_subclasses(Operation), ...))
+_OPERATIONS: Final = msgspec.msgpack.Decoder(tuple[Dialect, _Stored, _Stored])
 
 
 def _shortened(value: Any, longest: int, *names: str) -> Any:
     return replace(value, **{name: abbreviated(getattr(value, name), longest) for name in names})
 
 
-def step_to_proto(step: Step) -> pb.Step:
-    return _step_to_proto(_shortened(step, LONGEST_TEXT, "outcome", "error"))
+def step_to_proto(step: Step, *, journal: bool = False) -> pb.Step:
+    """Return a step as message: with its statements for the API, with its operations for the journal."""
+    message = _step_to_proto(_shortened(step, LONGEST_TEXT, "outcome", "error"))
+    if journal:
+        message.operations = msgspec.msgpack.encode((step.dialect, step.operations, step.undo))
+    else:
+        message.statements.extend(step.statements)
+        message.undo_statements.extend(step.undo_statements)
+        message.wait = " and ".join(wait.goal for wait in step.operations_of(Wait))
+    return message
 
 
 def step_from_proto(message: pb.Step, hold: timedelta | None = None) -> Step:
     """Return a step as value; an unknown state counts as unknown.
 
     Raises:
-        KeyError: It has a kind of a later version.
+        KeyError: It has a kind or an operation of a later version.
     """
     if _step_kind(message.kind) is None:
         raise KeyError(message.kind)
-    return replace(_step_from_proto(message), hold=hold, state=_step_state(message.state))
+    step = replace(_step_from_proto(message), hold=hold, state=_step_state(message.state))
+    if not message.operations:
+        return step
+    try:
+        dialect, operations, undo = _OPERATIONS.decode(message.operations)
+    except msgspec.DecodeError as error:
+        raise KeyError(str(error)) from None
+    return replace(step, dialect=dialect, operations=operations, undo=undo)
 
 
 convert_with(Step, step_to_proto, step_from_proto)
@@ -105,14 +136,8 @@ def _map_with_sets(
 _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
 _map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
 _map_with_sets(ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown")
-mapping(
-    ChangeStep,
-    change_pb2.ChangeStep,
-    names={"undo": "undo_statements", "expected": "expected_source"},
-    without=("outcome",),
-)
 change_plan_to_proto, change_plan_from_proto = mapping(
-    ChangePlan, change_pb2.TopologyChange, without=("change_id", "state", "error")
+    ChangePlan, pb.TopologyChange, without=("change_id", "state", "error")
 )
 _plan_to_proto = mapping(FailoverPlan, pb.FailoverPlan, names={"followers": ""})[0]
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
@@ -140,7 +165,11 @@ def recovery_to_proto(recovery: Recovery, *, with_steps: bool = True) -> pb.Reco
     """Return a recovery as message; without steps for the journal, which stores steps and interruptions separately."""
     short = replace(recovery, candidates=with_short_texts(recovery.candidates), error=abbreviated(recovery.error))
     if not with_steps:
-        return _recovery_to_proto(replace(short, steps=(), stops=(), acknowledgement=None))
+        message = _recovery_to_proto(replace(short, steps=(), stops=(), acknowledgement=None))
+        if recovery.change is not None:
+            del message.change.steps[:]
+            message.change.steps.extend(step_to_proto(step, journal=True) for step in recovery.change.steps)
+        return message
     message = _recovery_to_proto(short)
     if recovery.change is not None:
         message.change.CopyFrom(change_to_proto(recovery))
@@ -155,39 +184,22 @@ def recovery_from_proto(
     Raises:
         KeyError: Its kind, or that of a planned change, is from a later version.
     """
-    unknown = [each.action for each in message.change.steps if _change_action(each.action) is None]
-    if kind_from_proto(message.kind) is None or unknown:
-        raise KeyError(message.kind, *unknown)
+    if kind_from_proto(message.kind) is None:
+        raise KeyError(message.kind)
     state = state_from_proto(message.state) or RecoveryState.FAILED
     return replace(_recovery_from_proto(message), state=state, steps=steps, stops=stops)
 
 
-def change_to_proto(recovery: Recovery) -> change_pb2.TopologyChange:
+def change_to_proto(recovery: Recovery) -> pb.TopologyChange:
     plan, steps = recovery.change, recovery.steps
     assert plan is not None
-    message = change_plan_to_proto(plan)
+    latest = (replace(last_attempt(steps, step) or step, number=step.number) for step in plan.steps)
+    message = change_plan_to_proto(replace(plan, steps=tuple(latest)))
     message.change_id = recovery.recovery_id
     unsuccessful = message.STATE_UNDONE if has_no_effect(plan.steps, steps) else message.STATE_FAILED
     message.state = _CHANGE_STATES.get(recovery.state, unsuccessful)
     message.error = recovery.error
-    for planned, told in zip(plan.steps, message.steps, strict=True):
-        last = last_attempt(steps, planned)
-        if last is not None:
-            told.outcome.CopyFrom(_change_outcome(last))
     return message
-
-
-def _change_outcome(last: Step) -> change_pb2.ChangeOutcome:
-    state = last.state.name
-    if last.kind is StepKind.UNDO:
-        state = "UNDONE" if last.state is StepState.DONE else "NOT_UNDONE"
-    return change_pb2.ChangeOutcome(
-        state=change_pb2.ChangeOutcome.State.Value(f"STATE_{state}"),
-        text=last.outcome,
-        error=last.error,
-        remaining_statements=last.remaining_statements,
-        elapsed=duration_to_proto(last.elapsed),
-    )
 
 
 def _source(stored: registry_pb2.Policy) -> policy_pb2.PolicySource:
@@ -233,7 +245,7 @@ def step_record_to_proto(step: Step) -> consensus_pb2.StepRecord:
         number=step.number,
         phase=_PHASES[step.state],
         hold=duration_to_proto(step.hold),
-        data=step_to_proto(step).SerializeToString(),
+        data=step_to_proto(step, journal=True).SerializeToString(),
         instance="" if step.instance is None else str(step.instance),
     )
 

@@ -25,11 +25,9 @@ _WITHOUT_SOURCE: Final = (
     "PRIVILEGE_CHECKS_USER",
     "REQUIRE_TABLE_PRIMARY_KEY_CHECK",
 )
-_FILE: Final = "<file>"
-_OFFSET: Final = "<position>"
 
-LATER: Final = BinlogPosition(_FILE, 0)
-"""Placeholder in a planned statement for a position that is known only after a server has stopped; see `placed`."""
+LATER: Final = BinlogPosition("<file>", 0)
+"""Placeholder in a planned statement for a position that is known only after a server has stopped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +88,10 @@ def change_source(dialect: Dialect, config: ChannelConfig) -> Statement:
     return Statement(change_channel(dialect, config.name, *options), config.password)
 
 
-def is_placed(statement: str) -> bool:
-    """Return whether a planned statement has a placeholder for a position."""
-    return _OFFSET in statement
-
-
-def placed(statement: str, position: BinlogPosition) -> str:
-    """Replace the placeholder in a planned statement with the position."""
-    return statement.replace(literal(_FILE), literal(position.file)).replace(_OFFSET, str(position.position))
+def position_options(dialect: Dialect, position: BinlogPosition) -> tuple[str, str]:
+    """Return the options that name a position in the binary log of the source."""
+    word, offset = dialect.source_word, "<position>" if position == LATER else position.position
+    return f"{word}_LOG_FILE = {literal(position.file)}", f"{word}_LOG_POS = {offset}"
 
 
 def change_channel(dialect: Dialect, channel: str, *options: str) -> str:
@@ -113,8 +107,7 @@ def _positioning(dialect: Dialect, config: ChannelConfig) -> list[str]:
     if config.keep_position:
         return []
     if config.position is not None:
-        offset = _OFFSET if config.position == LATER else str(config.position.position)
-        at = [f"{word}_LOG_FILE = {literal(config.position.file)}", f"{word}_LOG_POS = {offset}"]
+        at = position_options(dialect, config.position)
         return [*at, "MASTER_USE_GTID = no" if dialect.mariadb else f"{word}_AUTO_POSITION = 0"]
     if not dialect.mariadb:
         return [f"{word}_AUTO_POSITION = 1"]

@@ -186,6 +186,11 @@ class Dialect:
         return "sql_replica_skip_counter" if self._since(8, 0, 26) else "sql_slave_skip_counter"
 
     @property
+    def transaction_read_only_variable(self) -> str:
+        """Name of the variable that makes the transactions of new sessions read-only."""
+        return "transaction_read_only" if self._since(5, 7, 20) else "tx_read_only"
+
+    @property
     def source_word(self) -> str:
         """Prefix of channel options: `SOURCE` or `MASTER`."""
         return "SOURCE" if self._since(8, 0, 23) else "MASTER"
@@ -263,10 +268,9 @@ class Dialect:
         """Start both threads of one channel, or of all of them (None)."""
         return self._verb("START", "", channel)
 
-    def start_replica_until(self) -> Statement:
-        """Start the only channel; its applier stops at a position in the source's log, which is filled in later."""
-        word = self.source_word
-        return Statement(f"START {self._replica} UNTIL {word}_LOG_FILE = '<file>', {word}_LOG_POS = <position>")
+    def start_replica_until(self, *options: str) -> Statement:
+        """Start the only channel; its applier stops at the position that the options name."""
+        return Statement(f"START {self._replica} UNTIL {', '.join(options)}")
 
     def stop_io_thread(self, channel: str | None = None) -> Statement:
         """Stop receiving; received transactions are still applied. None: all channels."""

@@ -76,9 +76,6 @@ ADMIT: Final = (
     f" {_END_SESSIONS}; END IF; END"
 )
 """Allows writes again, including in this session; no effect if they are allowed."""
-LOCK_ALL: Final = "FLUSH TABLES WITH READ LOCK"
-"""Blocks writes of all sessions while this session exists; does not wait for sessions that only read."""
-UNLOCK_ALL: Final = "UNLOCK TABLES"
 
 
 def lock_out(read_only: str, *, replicates: bool = False) -> str:
@@ -96,9 +93,3 @@ def lock_out(read_only: str, *, replicates: bool = False) -> str:
     binding = f"SET GLOBAL tx_read_only = ON;{'' if replicates else init}"
     new_sessions = f"BEGIN DECLARE EXIT HANDLER FOR 1227 BEGIN END; {binding} END"
     return f"{_BEGIN} {new_sessions}; {_END_SESSIONS}; {read_only}; END"
-
-
-def needs_writes(statement: str) -> bool:
-    """Return whether a statement needs transactions that may write: it starts an applier or allows writes."""
-    starts = statement.startswith("START ") and not statement.endswith("IO_THREAD")
-    return starts or statement == "SET GLOBAL read_only = 0"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import change_pb2, topology_pb2
+from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 from primacy.topology.v1 import topology_pb2 as shared
 
 from services.ctl.__main__ import run
@@ -19,21 +19,21 @@ from tests.support.suite import free_base_port
 
 A, B = shared.Endpoint(host="a", port=3306), shared.Endpoint(host="b", port=3306)
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
-STEP = change_pb2.ChangeStep(
+STEP = recovery_pb2.Step(
     number=1,
     lane=1,
     instance=A,
-    action=change_pb2.CHANGE_ACTION_REPOINT,
+    wait="replicates from b",
     statements=["STOP REPLICA", "CHANGE ..."],
     undo_statements=["BACK"],
-    why="follow b instead of p",
+    purpose="follow b instead of p",
 )
 
 
-def change(state: int = 0, **fields: Any) -> change_pb2.TopologyChange:
+def change(state: int = 0, **fields: Any) -> recovery_pb2.TopologyChange:
     kind = change_pb2.CHANGE_KIND_RELOCATE
     common = {"kind": kind, "instance": A, "target": B, "steps": [STEP], "state": state}
-    return change_pb2.TopologyChange(**{**common, **fields})
+    return recovery_pb2.TopologyChange(**{**common, **fields})
 
 
 COMMANDS: list[tuple[list[str], str, dict[str, Any]]] = [
@@ -92,20 +92,22 @@ async def test_every_command_asks_for_what_it_says(capsys: pytest.CaptureFixture
     assert "relocate a:3306 below b:3306: planned" in capsys.readouterr().out
 
 
-UNDONE = change_pb2.ChangeOutcome(state=change_pb2.ChangeOutcome.STATE_UNDONE, error="it does not replicate")
-REMAINS = change_pb2.ChangeOutcome(state=change_pb2.ChangeOutcome.STATE_FAILED, remaining_statements=["START REPLICA"])
-S = change_pb2.TopologyChange
+UNDONE = recovery_pb2.Step(
+    instance=A, kind=recovery_pb2.STEP_KIND_UNDO, state=STEP.STATE_DONE, error="it does not replicate"
+)
+REMAINS = recovery_pb2.Step(instance=A, state=STEP.STATE_FAILED, remaining_statements=["START REPLICA"])
+S = recovery_pb2.TopologyChange
 ENDS = [
     pytest.param(change(S.STATE_SUCCEEDED), 0, "done", id="done"),
     pytest.param(change(S.STATE_PARTLY), 5, "partly done", id="partly"),
     pytest.param(
-        change(S.STATE_UNDONE, steps=[change_pb2.ChangeStep(number=1, lane=1, instance=A, outcome=UNDONE)]),
+        change(S.STATE_UNDONE, steps=[UNDONE]),
         1,
         "it does not replicate",
         id="undone",
     ),
     pytest.param(
-        change(S.STATE_FAILED, steps=[change_pb2.ChangeStep(number=1, lane=1, instance=A, outcome=REMAINS)]),
+        change(S.STATE_FAILED, steps=[REMAINS]),
         1,
         "remains: START REPLICA;",
         id="failed",
@@ -115,7 +117,7 @@ ENDS = [
 
 @pytest.mark.parametrize(("answer", "code", "said"), ENDS)
 async def test_end_of_a_change_is_its_exit_code(
-    answer: change_pb2.TopologyChange, code: int, said: str, capsys: pytest.CaptureFixture[str]
+    answer: recovery_pb2.TopologyChange, code: int, said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = FakeNode(
         NodeAddress("127.0.0.1", free_base_port(1)), {"Relocate": topology_pb2.RelocateResponse(change=answer)}
@@ -145,7 +147,7 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
             "   1 a:3306  follow b instead of p",
             "       STOP REPLICA;",
             "       CHANGE ...;",
-            "       -- wait until it replicates, with all settings of the channel as before",
+            "       -- wait until it replicates from b",
             "       -- undo: BACK;",
             "not changed",
             "  b:3306: by file and offset",

@@ -20,6 +20,7 @@ from services.recovery.core.commands import ApplierCommand
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.operations import SetOfflineMode
 from services.recovery.core.plan.steps import drain_step
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.recovery.execute.session import LOCK, FencedSession, end_statement
@@ -589,7 +590,7 @@ async def test_hung_primary_is_not_touched_when_it_wakes_up_after_the_lease_is_g
     p, lease = node_state.fleet["p"], FakeLease(7)
     known = node_state.snapshot.instances[key_of(p)]
     p.stop()
-    step = Step(1, StepKind.LOCK_OUT, known.key, ("SET GLOBAL offline_mode = ON",))
+    step = Step(1, StepKind.LOCK_OUT, known.key, (SetOfflineMode(True),))
     waiting = asyncio.create_task(node_state.executor.await_answer(known, 7, lambda: (step, lease.guard())))
     lease.lose()
     p.resume()

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from primacy.recovery.v1.change_pb2 import TopologyChange
+from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRefused
 from services.recovery.core.model.recovery import Recovery

@@ -10,7 +10,7 @@ import grpc
 import pytest
 import pytest_asyncio
 from google.protobuf import duration_pb2
-from primacy.recovery.v1 import change_pb2, topology_pb2_grpc
+from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import topology_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
@@ -71,10 +71,14 @@ async def test_plan_is_answered_by_every_node_and_is_what_is_carried_out(served:
     node, lead = served.node, served.node.node_state.leadership
     node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
     plan = (await served.stub.Relocate(relocation(validate_only=True))).change
-    assert (plan.change_id, plan.state, node.executor.commands) == ("", change_pb2.TopologyChange.STATE_UNSPECIFIED, [])
+    assert (plan.change_id, plan.state, node.executor.commands) == (
+        "",
+        recovery_pb2.TopologyChange.STATE_UNSPECIFIED,
+        [],
+    )
     node.node_state.leadership = lead
     done = (await served.stub.Relocate(relocation(request_id=REQUEST))).change
-    assert (done.change_id, done.state) == (REQUEST, change_pb2.TopologyChange.STATE_SUCCEEDED)
+    assert (done.change_id, done.state) == (REQUEST, recovery_pb2.TopologyChange.STATE_SUCCEEDED)
     assert [list(each.statements) for each in done.steps] == [list(each.statements) for each in plan.steps]
     assert (done.requested_by, done.reason) == ("ada", "a test")
     assert node.fleet.servers[key("a")].sources == (key("b"),)
@@ -98,7 +102,7 @@ async def test_what_may_not_be_changed_is_not(served: Served) -> None:
     assert (code, reason, facts["owner"]) == (PRECONDITION, "IN_MAINTENANCE", "bob")
     # A maintenance does not block its owner.
     node.apply_registry(maintenance_item(Scope(instance=key("a")), *hour, written("ada")))
-    assert (await served.stub.Relocate(relocation())).change.state == change_pb2.TopologyChange.STATE_SUCCEEDED
+    assert (await served.stub.Relocate(relocation())).change.state == recovery_pb2.TopologyChange.STATE_SUCCEEDED
 
     node.apply_registry(policy_item(Scope(instance=key("b")), mode=Mode.ADVISE))
     detach = pb.DetachRequest(instance=B)

@@ -105,6 +105,10 @@ class FakeExecutor:
         """Return what was sent and has no answer yet."""
         return self.under_way.get(key, "")
 
+    def progress(self, key: InstanceKey) -> str:
+        """Return nothing: no step waits."""
+        return ""
+
     def interrupt(self, key: InstanceKey) -> None:
         """Note who was asked."""
         self.interrupted.append(key)

@@ -19,6 +19,7 @@ from services.recovery.core.commands import (
 )
 from services.recovery.core.model.recovery import Landmark
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.plan.positions import received, received_position
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -97,7 +98,7 @@ class FakeFleet:
             case StepKind.BLOCK | StepKind.DEMOTE:
                 return self._block(command, key) if kind is StepKind.BLOCK else self._demote(command, key)
             case StepKind.RESTORE:
-                self._restore(command, key)
+                self._apply(command, key)
                 return StepResult(number, StepState.DONE)
             case StepKind.FREEZE:
                 self._thread(key, io_state=ThreadState.OFF)
@@ -131,7 +132,7 @@ class FakeFleet:
                 if command.step.source is not None:
                     self._thread(key, source=command.step.source, io_state=ThreadState.ON)
                 return StepResult(number, StepState.DONE)
-            case StepKind.DETACH if not any("//" in each for each in command.step.statements):
+            case StepKind.DETACH if not command.step.operations_of(ChangeSource):
                 self._thread(key, io_state=ThreadState.OFF)
                 return StepResult(number, StepState.DONE, command.step.outcome, remaining=("START REPLICA SQL_THREAD",))
             case StepKind.DETACH:
@@ -173,15 +174,8 @@ class FakeFleet:
             self._change(key, channels=(channel,))
         return StepResult(command.step.number, StepState.DONE)
 
-    def _restore(self, command: Command, key: InstanceKey) -> None:
-        for statement in command.step.statements:
-            if "read_only" in statement:
-                guards = statement.endswith(("ON", "1"))
-                self._change(key, read_only=guards, super_read_only=guards)
-            if "RESET" in statement:
-                self._change(key, channels=())
-            if "START" in statement:
-                self._thread(key, io_state=ThreadState.ON)
+    def _apply(self, command: Command, key: InstanceKey) -> None:
+        self.servers[key] = apply_all(command.step.operations, self.servers[key])
 
     def _drain(self, command: ApplierCommand, key: InstanceKey) -> StepResult:
         number = command.step.number
@@ -217,13 +211,7 @@ class FakeFleet:
         number, sent = command.step.number, command.step.statements
         if key in self.refuse_semi_sync:
             return StepResult(number, StepState.FAILED, error="no plugin", remaining=sent)
-        switched = {
-            side: value == "ON"
-            for side in ("source_enabled", "replica_enabled")
-            for name, _, value in (each.partition(" = ") for each in sent)
-            if name.endswith(side)
-        }
-        self._change(key, semi_sync=replace(self.servers[key].semi_sync, **switched))  # type: ignore[arg-type]
+        self._apply(command, key)
         return StepResult(number, StepState.DONE)
 
     def _verify(self, command: VerifyCommand) -> StepResult:
@@ -248,7 +236,7 @@ class FakeFleet:
                 assert received_position(self.servers[key], command.source) == landmark.failed
             if landmark is not None:
                 self._thread(key, read_position=landmark.successor)
-            if not command.step.statements[-1].startswith("START"):
+            if not command.step.operations_of(StartReplica):
                 return StepResult(command.step.number, StepState.DONE)
             if key == command.source and landmark is not None:
                 reading = [each for each in self.servers.values() if key in each.sources]

@@ -310,6 +310,7 @@ class Meddler:
         self.keep_sessions = executor.keep_sessions
         self.await_answer = executor.await_answer
         self.running = executor.running
+        self.progress = executor.progress
         self.interrupt = executor.interrupt
         self.release = executor.release
         self.before = before

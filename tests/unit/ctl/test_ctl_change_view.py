@@ -11,7 +11,7 @@ A, B = topology_pb2.Endpoint(host="a", port=3306), topology_pb2.Endpoint(host="b
 
 
 def test_record_of_a_change_says_what_was_asked_for_and_why() -> None:
-    change = change_pb2.TopologyChange(
+    change = recovery_pb2.TopologyChange(
         kind=change_pb2.CHANGE_KIND_RELOCATE, instance=A, target=B, reason="a new disk", requested_by="ada"
     )
     recovery = recovery_pb2.Recovery(
@@ -23,13 +23,13 @@ def test_record_of_a_change_says_what_was_asked_for_and_why() -> None:
 
 
 def test_servers_changed_side_by_side_are_told_apart() -> None:
-    steps = [change_pb2.ChangeStep(number=n, lane=n, instance=e, why="go") for n, e in ((1, A), (2, B))]
-    change = change_pb2.TopologyChange(
+    steps = [recovery_pb2.Step(number=n, lane=n, instance=e, purpose="go") for n, e in ((1, A), (2, B))]
+    change = recovery_pb2.TopologyChange(
         kind=change_pb2.CHANGE_KIND_TAKE_SIBLINGS,
         instance=A,
         target=A,
         steps=steps,
-        state=change_pb2.TopologyChange.STATE_RUNNING,
+        state=recovery_pb2.TopologyChange.STATE_RUNNING,
     )
     told = [plain(each) for each in change_lines(change)]
     assert told == [

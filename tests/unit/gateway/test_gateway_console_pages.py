@@ -166,12 +166,14 @@ async def test_replica_is_dragged_and_moved_after_its_plan_was_confirmed(page: P
 
     def relocate(request: topology_pb2.RelocateRequest) -> topology_pb2.RelocateResponse:
         asked.append(request)
-        change = change_pb2.TopologyChange(kind=change_pb2.CHANGE_KIND_RELOCATE)
+        change = recovery_pb2.TopologyChange(kind=change_pb2.CHANGE_KIND_RELOCATE)
         if request.below.host == "shop-4":
             change.refusal = change_pb2.CHANGE_REFUSAL_CANNOT_REPLICATE_FROM
             change.refusal_reason = "shop-4:3306 has no binary log"
         else:
-            change.steps.add(number=1, instance=request.instance, statements=["START REPLICA"], why="let it replicate")
+            change.steps.add(
+                number=1, instance=request.instance, statements=["START REPLICA"], purpose="let it replicate"
+            )
             change.state = change.STATE_UNSPECIFIED if request.validate_only else change.STATE_SUCCEEDED
         return topology_pb2.RelocateResponse(change=change)
 
@@ -237,7 +239,7 @@ def _succeeding(method: Method) -> Callable[[Any], Any]:
     def answer(request: Any) -> Any:
         response: Any = method.response()
         if "change" in response.DESCRIPTOR.fields_by_name:
-            response.change.state = 0 if request.validate_only else change_pb2.TopologyChange.STATE_SUCCEEDED
+            response.change.state = 0 if request.validate_only else recovery_pb2.TopologyChange.STATE_SUCCEEDED
         if "plan" in response.DESCRIPTOR.fields_by_name:
             response.plan.chosen.host = "shop-2"
         return response

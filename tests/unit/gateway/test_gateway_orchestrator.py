@@ -156,7 +156,7 @@ async def test_recoveries_have_pages_and_numbers() -> None:
 
 async def test_replica_can_replicate_from_its_source() -> None:
     node = ScriptedNode(cluster_named("shop", 1))
-    refused = change_pb2.TopologyChange(
+    refused = recovery_pb2.TopologyChange(
         refusal=change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO, refusal_reason="b already replicates from a"
     )
     node.answers["Relocate"] = lambda _: topology_pb2.RelocateResponse(change=refused)

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core import statements
 from services.recovery.core.model.recovery import Record, Recovery, SemiSyncSource
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
+from services.recovery.core.operations import SetSemiSync, dialect_of
 from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.returned_server import OWNER, REASON, recovered_replicas
 from services.recovery.core.plan.situation import Situation
@@ -123,7 +123,7 @@ def test_where_nothing_may_be_lost_it_waits_before_it_takes_writes() -> None:
 
 
 def test_mariadb_always_waits_for_one() -> None:
-    sent = statements.wait_for_acknowledgements(mariadb_replica("a"), SemiSyncSource(1, timedelta(seconds=2)))
+    sent = SetSemiSync(source=True, replica_count=1, timeout=timedelta(seconds=2)).sql(dialect_of(mariadb_replica("a")))
     assert sent == ("SET GLOBAL rpl_semi_sync_master_timeout = 2000", "SET GLOBAL rpl_semi_sync_master_enabled = ON")
 
 

@@ -16,6 +16,7 @@ from services.recovery.core.gates.earlier_recoveries import (
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.operations import SetReadOnly, StartReplica
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -64,7 +65,7 @@ def test_fence_is_repeated_at_once_where_a_newer_reading_shows_that_it_did_not_l
     assert tried_again_at([fence(0, HELD)], P, read_time=at(3)) == at(2)
 
 
-LOCK_OUT = Step(9, StepKind.LOCK_OUT, P, ("SET GLOBAL super_read_only = ON",))
+LOCK_OUT = Step(9, StepKind.LOCK_OUT, P, (SetReadOnly(True),))
 FAILOVER = Recovery("f", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=HELD, steps=(LOCK_OUT,), epoch=2)
 SWITCHOVER = Recovery("s", RecoveryKind.SWITCHOVER, CLUSTER, key("a"), successor=P)
 
@@ -89,16 +90,16 @@ def writer(
     return replica(name, source=key(source), io_state=io, read_only=False, reading=READ, uptime=uptime)
 
 
-def done(kind: StepKind, seconds: float, *statements: str) -> Step:
-    return Step(1, kind, P, statements, StepState.DONE, at(seconds))
+def done(kind: StepKind, seconds: float) -> Step:
+    return Step(1, kind, P, (), StepState.DONE, at(seconds))
 
 
 def recovered(step: Step, kind: RecoveryKind = RecoveryKind.DEAD_CO_PRIMARY) -> Record:
     return Record(Recovery("r", kind, CLUSTER, P, start_time=step.start_time, state=HELD, steps=(step,)), False, 7, 1)
 
 
-ALONE = Step(1, StepKind.PROMOTE, key("a"), ("SET GLOBAL read_only = OFF", "START REPLICA"), source=P)
-BOTH = Step(1, StepKind.PROMOTE, key("a"), ("START REPLICA",), source=P)
+ALONE = Step(1, StepKind.PROMOTE, key("a"), (SetReadOnly(False), StartReplica()), source=P)
+BOTH = Step(1, StepKind.PROMOTE, key("a"), (StartReplica(),), source=P)
 LONG_AGO = done(StepKind.BLOCK, -7200)
 PAIRS = [
     pytest.param(writer("p", "a"), [recovered(ALONE)], False, id="one of the two took writes when the other died"),

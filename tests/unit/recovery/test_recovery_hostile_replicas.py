@@ -15,10 +15,11 @@ from typing import Any, TypeVar
 import pytest
 
 from services.recovery.core import statements
-from services.recovery.core.commands import Command
+from services.recovery.core.commands import Command, PromoteResult
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.operations import EnableEvent, SetReadOnly
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.rejoin import clone
@@ -187,7 +188,9 @@ def test_server_that_copies_another_one_gets_the_password_of_the_account_for_tha
         session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
         instance = replace(replica("a"), key=server.key)
-        command = Command(Step(1, StepKind.CLONE, server.key, source=donor.key), RECOVERY, instance)
+        command = Command(
+            Step(1, StepKind.CLONE, server.key, statements.clone(donor.key), source=donor.key), RECOVERY, instance
+        )
         credentials = Credentials(cloning=ReplicationAccount("copier", "little"))
         assert clone(_work(command, session, credentials)).state is StepState.FAILED
         session.close()
@@ -210,13 +213,13 @@ def test_event_that_was_replaced_since_the_plan_does_not_run_as_its_former_defin
     with mysql_stand_in(_WithEvent(InstanceKey("127.0.0.1", 1), 9).answer) as server:
         session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
-        planned = statements.enable_event("shop", "clean", definer)
-        step = Step(1, StepKind.PROMOTE, server.key, (planned,))
+        planned = EnableEvent("shop", "clean", definer)
+        step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), planned))
         command = Command(step, RECOVERY, replace(replica("a"), key=server.key))
         result = promote(_work(command, session, Credentials()))
         session.close()
     assert result.state is StepState.DONE, result
-    assert (planned in server.statements) == (definer == "ann@%")
+    assert (step.statements[1] in server.statements) == (definer == "ann@%")
 
 
 class _WithManyEvents(_Replica):
@@ -225,7 +228,7 @@ class _WithManyEvents(_Replica):
     def answer(self, statement: str, facts: Mapping[str, str] | None = None) -> Answer:
         if "information_schema.EVENTS" in statement:
             return [{"db": "shop", "name": str(each), "definer": "ann@%"} for each in range(100)]
-        if statements.is_event(statement):
+        if statement.startswith("ALTER DEFINER"):
             time.sleep(0.02)
         return super().answer(statement, facts)
 
@@ -235,11 +238,12 @@ def test_applications_do_not_wait_for_the_events_of_one_of_them() -> None:
     with mysql_stand_in(_WithManyEvents(InstanceKey("127.0.0.1", 1), 9).answer) as server:
         session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
-        planned = tuple(statements.enable_event("shop", str(each), "ann@%") for each in range(100))
-        step = Step(1, StepKind.PROMOTE, server.key, planned)
+        planned = tuple(EnableEvent("shop", str(each), "ann@%") for each in range(100))
+        step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), *planned))
         command = Command(step, RECOVERY, replace(replica("a"), key=server.key))
         began = time.monotonic()
         result = promote(_work(command, session, Credentials()))
         assert time.monotonic() - began < 1
         session.close()
-    assert statements.EVENTS_LATER in result.outcome
+    assert isinstance(result, PromoteResult)
+    assert result.events_left

@@ -21,6 +21,7 @@ from services.recovery.core.notifications import (
     of_recovery,
     parse_targets,
 )
+from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.trace import trace_headers, trace_ids, trace_of
 from services.shared.topology.key import InstanceKey
 
@@ -46,7 +47,7 @@ FAILOVER = Recovery(
             2,
             StepKind.PROMOTE,
             NEW,
-            statements=("SET GLOBAL read_only = OFF",),
+            operations=(SetReadOnly(False),),
             state=StepState.DONE,
             start_time=START + timedelta(milliseconds=100),
             elapsed=timedelta(milliseconds=50),

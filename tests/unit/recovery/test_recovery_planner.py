@@ -13,7 +13,7 @@ from services.recovery.core.model.plan import CandidateVerdict, PlanRefusal, Ref
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.plan.failover import plan_failover
 from services.recovery.core.plan.situation import Situation
-from services.recovery.core.statements import make_read_only
+from services.recovery.core.plan.steps import fence_step
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync
@@ -275,9 +275,10 @@ def test_heartbeat_period_is_kept_when_a_replica_is_repointed() -> None:
 
 def test_semi_synchronous_primary_is_fenced_without_waiting_for_its_commits() -> None:
     failed = replace(primary(), semi_sync=SemiSync(source_enabled=True))
-    assert make_read_only(failed) == (
+    assert fence_step(failed).statements == (
         "SET GLOBAL offline_mode = ON",
-        "SET GLOBAL rpl_semi_sync_source_enabled = OFF",
         "SET GLOBAL super_read_only = ON",
+        "KILL each application session",
+        "SET GLOBAL rpl_semi_sync_source_enabled = OFF",
         "SET GLOBAL offline_mode = OFF",
     )

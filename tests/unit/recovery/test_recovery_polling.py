@@ -1,20 +1,20 @@
-"""Whoever waits for a server looks at once, and once more when the time is over."""
+"""Whoever waits for a server polls at once, and once more when the time is over."""
 
 from __future__ import annotations
 
 import time
 from datetime import timedelta
 
-from services.recovery.execute.waiting import looks
+from services.recovery.execute.waiting import polls
 
 
 def test_without_time_there_is_one_look() -> None:
-    assert len(list(looks(timedelta()))) == 1
+    assert len(list(polls(timedelta()))) == 1
 
 
 def test_last_look_is_when_the_time_is_over() -> None:
     within = timedelta(milliseconds=30)
     began = time.monotonic()
-    looked = [time.monotonic() - began for _ in looks(within)]
+    looked = [time.monotonic() - began for _ in polls(within)]
     assert looked[-1] >= within.total_seconds() > looked[-2]
     assert looked == sorted(looked)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from services.recovery.core import statements
-from services.recovery.core.plan.steps import block_step, unstarted_step
-from services.shared.mysql.read_only import LOCK_ALL, UNLOCK_ALL, needs_writes
+from services.recovery.core.operations import dialect_of
+from services.recovery.core.plan.steps import block_step, fence_step, unstarted_step
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, primary, replica
 
@@ -24,37 +24,20 @@ from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, 
     ],
 )
 def test_server_is_made_read_only_no_less_than_it_is(instance: Instance, sent: str) -> None:
-    assert statements.refuse_writes(instance) == sent
-    (made,) = statements.make_read_only(instance)
-    assert made.removesuffix("; END").endswith(sent)
-
-
-@pytest.mark.parametrize(
-    ("statement", "expected"),
-    [
-        ("START ALL SLAVES", True),
-        ("START SLAVE ''", True),
-        ("START SLAVE SQL_THREAD", True),
-        ("START SLAVE IO_THREAD", False),
-        ("STOP ALL SLAVES", False),
-        ("SET GLOBAL read_only = 0", True),
-        ("SET GLOBAL read_only = 1", False),
-    ],
-)
-def test_mariadb_applies_and_takes_writes_only_where_transactions_may_write(statement: str, expected: bool) -> None:
-    assert needs_writes(statement) is expected
+    assert statements.refuse_writes(instance).sql(dialect_of(instance)) == (sent,)
+    assert fence_step(instance).statements[0].removesuffix("; END").endswith(sent)
 
 
 def test_block_of_a_mariadb_primary_binds_every_account_and_is_undone_whole() -> None:
     step = block_step(mariadb_primary())
-    assert step.statements[0] == LOCK_ALL
+    assert step.statements[0] == "FLUSH TABLES WITH READ LOCK"
     assert "SET GLOBAL tx_read_only = ON" in step.statements[1]
-    assert step.undo == (UNLOCK_ALL, "SET GLOBAL read_only = 0")
+    assert step.undo_statements == ("UNLOCK TABLES", "SET GLOBAL read_only = 0")
 
 
 @pytest.mark.parametrize("by_position", [True, False])
 def test_only_a_mariadb_primary_that_is_not_started_has_a_lock_to_release(by_position: bool) -> None:
     released = unstarted_step(mariadb_primary(), mariadb_replica("a"), by_position=by_position)
     assert released is not None
-    assert released.statements[-1] == UNLOCK_ALL
+    assert released.statements[-1] == "UNLOCK TABLES"
     assert (unstarted_step(primary(), replica("a"), by_position=by_position) is not None) is by_position

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -9,10 +10,11 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.commands import Command, PromoteResult
-from services.recovery.core.model.step import StepState
+from services.recovery.core.model.step import StepKind, StepState, step_on
+from services.recovery.core.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
 from services.recovery.core.plan.steps import promote_step
 from services.recovery.execute.executor import MysqlExecutor
-from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
 from tests.support.recovery.fakes import FakeLease
@@ -63,3 +65,26 @@ async def test_promotion_fails_in_a_known_state(
     assert (result.state, told) == (StepState.FAILED, unpromoted), result.error
     assert problem in result.error
     assert ("SET GLOBAL read_only = OFF" in server.statements) is ("read_only is on" in problem)
+
+
+@pytest.mark.parametrize(("last", "unpromoted"), [(SetSemiSync(source=True), True), (SetReadOnly(False), False)])
+async def test_server_that_hangs_is_unpromoted_only_before_writes_are_enabled(
+    last: Operation, unpromoted: bool
+) -> None:
+    hangs, test_ended, healthy = threading.Event(), threading.Event(), _server("7")
+
+    def answer(statement: str) -> Answer:
+        if hangs.is_set() or statement in last.sql(DEFAULT_DIALECT):
+            hangs.set()
+            test_ended.wait()
+        return healthy(statement)
+
+    with mysql_stand_in(answer) as server:
+        chosen, short = replace(replica("a"), key=server.key, version="8.4.2"), timedelta(milliseconds=500)
+        connection = ConnectionSettings("user", "", connect_timeout=short, read_timeout=short)
+        executor = MysqlExecutor(ExecutorSettings(connection, StepLimits(statement=short, semi_sync=short)))
+        step = step_on(chosen, StepKind.PROMOTE, (SetSemiSync(source=True), SetReadOnly(False)))
+        result = await executor.carry_out(Command(step, RECOVERY, chosen), FakeLease(7).guard())
+        executor.stop()
+        test_ended.set()
+    assert result.state is (StepState.FAILED if unpromoted else StepState.UNKNOWN), result.error

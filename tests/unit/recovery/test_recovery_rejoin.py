@@ -8,7 +8,7 @@ import pytest
 
 from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.returned_server import MAX_INJECTED
+from services.recovery.core.operations import MAX_INJECTED
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import RejoinExtra

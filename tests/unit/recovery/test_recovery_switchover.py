@@ -110,12 +110,12 @@ def test_statements_are_those_of_the_plan() -> None:
     assert block is not None
     assert demote is not None
     assert block.statements[0] == "SET GLOBAL super_read_only = ON"
-    assert block.undo == (
+    assert block.undo_statements == (
         "SET GLOBAL rpl_semi_sync_source_enabled = ON", "SET GLOBAL read_only = OFF", "SET GLOBAL offline_mode = OFF",
     )  # fmt: skip
     assert demote.statements[0].startswith("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'a'")
     assert "SOURCE_PASSWORD = '***'" in demote.statements[0]
-    assert demote.undo == ("RESET REPLICA ALL FOR CHANNEL ''",)
+    assert demote.undo_statements == ("RESET REPLICA ALL FOR CHANNEL ''",)
 
 
 SWAPPED: Final = ("SET GLOBAL rpl_semi_sync_source_enabled = OFF", "SET GLOBAL rpl_semi_sync_replica_enabled = ON")
@@ -151,7 +151,7 @@ def test_where_nothing_may_be_lost_the_new_primary_waits_before_it_takes_writes(
     promote = machine.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
     assert "SET GLOBAL rpl_semi_sync_source_enabled = ON" in promote.statements
-    assert promote.undo[0] == "SET GLOBAL rpl_semi_sync_source_enabled = OFF"
+    assert promote.undo_statements[0] == "SET GLOBAL rpl_semi_sync_source_enabled = OFF"
 
 
 def test_new_primary_does_not_wait_for_acknowledgements_that_nobody_gives() -> None:

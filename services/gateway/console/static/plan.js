@@ -39,9 +39,9 @@ export const stepList = (steps) =>
     'ol',
     { class: 'steps' },
     steps.map((step) => {
-      const [state, word] = STEP_MARKS[step.state ?? step.outcome?.state] ?? ['unknown', 'planned'];
+      const [state, word] = STEP_MARKS[step.state] ?? ['unknown', 'planned'];
       const name = (step.kind ?? '').replace('STEP_KIND_', '').toLowerCase();
-      const result = step.error || (typeof step.outcome === 'string' ? step.outcome : step.outcome?.error || step.outcome?.text);
+      const result = step.error || step.outcome;
       return h(
         'li',
         { key: step.number, class: state },
@@ -49,7 +49,7 @@ export const stepList = (steps) =>
         h(
           'div',
           null,
-          h('b', null, step.why ? asWords(step.why) : (STEP_WORDS[name] ?? asWords(name))),
+          h('b', null, step.purpose ? asWords(name === 'undo' ? `undo: ${step.purpose}` : step.purpose) : (STEP_WORDS[name] ?? asWords(name))),
           step.instance && h('span', { class: 'at' }, endpoint(step.instance)),
           step.subject && h('span', { class: 'at' }, step.subject),
           step.elapsed && h('span', { class: 'elapsed' }, span(duration(step.elapsed))),

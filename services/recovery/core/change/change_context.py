@@ -12,10 +12,10 @@ from services.recovery.core.model.change import (
     ChangePlan,
     ChangeRefusal,
     ChangeRequest,
-    ChangeStep,
     LeftOut,
     Refused,
 )
+from services.recovery.core.model.step import Step, numbered
 from services.recovery.core.plan.situation import silence
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.topology.channel import ReplicationChannel
@@ -113,9 +113,7 @@ class ChangeContext:
                     waiting.append(source)
         return tuple(found)
 
-    def plan(
-        self, steps: Iterable[ChangeStep], left_out: Iterable[LeftOut] = (), notes: Iterable[str] = ()
-    ) -> ChangePlan:
+    def plan(self, steps: Iterable[Step], left_out: Iterable[LeftOut] = (), notes: Iterable[str] = ()) -> ChangePlan:
         known = self.snapshot.instances.get(self.request.instance)
         return ChangePlan(
             kind=self.request.kind,
@@ -131,10 +129,6 @@ class ChangeContext:
 
     def refused(self, refusal: ChangeRefusal, reason: str, left_out: Iterable[LeftOut] = ()) -> ChangePlan:
         return replace(self.plan((), left_out), refusal=refusal, refusal_reason=reason)
-
-
-def numbered(steps: Iterable[ChangeStep]) -> tuple[ChangeStep, ...]:
-    return tuple(replace(step, number=number) for number, step in enumerate(steps, start=1))
 
 
 def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], tuple[Instance, ...]]:

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core import statements
-from services.recovery.core.model.change import ChangeAction, ChangeRefusal, ChangeStep, Refused
+from services.recovery.core.model.change import ChangeRefusal, Refused
+from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.operations import (
+    ChangeSource,
+    ExpectSource,
+    Operation,
+    StartReplica,
+    StopReplica,
+    WaitForReplication,
+)
 from services.recovery.core.plan.replicate_from import unread_settings
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
 
 
 def channel_name(instance: Instance, channel: ReplicationChannel) -> str | None:
@@ -33,47 +42,27 @@ def check_settings(replica: Instance, channel: ReplicationChannel) -> None:
         )
 
 
-def stopped(replica: Instance, channel: ReplicationChannel, lane: int = 1) -> ChangeStep:
-    stop, start = statements.stop_and_start(replica, channel)
-    undo = (start,) if was_running(channel) else ()
-    return ChangeStep(replica.key, statements=(stop,), undo=undo, why="stop replication", lane=lane)
+def change_step(instance: Instance, purpose: str, *operations: Operation, reversible: bool = True) -> Step:
+    """Return a step of a topology change, in its first lane."""
+    return step_on(instance, StepKind.CHANGE, operations, reversible=reversible, purpose=purpose, lane=1)
 
 
-def started(replica: Instance, channel: ReplicationChannel, timeout: timedelta) -> ChangeStep:
-    _, start = statements.stop_and_start(replica, channel)
-    name = channel_name(replica, channel)
-    return ChangeStep(replica.key, ChangeAction.START, (start,), channel=name, timeout=timeout, why="start replication")
+def stopped(replica: Instance, channel: ReplicationChannel) -> Step:
+    return change_step(replica, "stop replication", StopReplica(channel=channel_name(replica, channel)))
+
+
+def started(replica: Instance, channel: ReplicationChannel, timeout: timedelta) -> Step:
+    start = StartReplica(channel=channel_name(replica, channel))
+    wait = WaitForReplication(channel.source, channel=channel.name, timeout=timeout)
+    return change_step(replica, "start replication", start, wait)
 
 
 def pointed(
-    replica: Instance,
-    channel: ReplicationChannel,
-    there: str,
-    back: str,
-    why: str,
-    source: InstanceKey | None = None,
-    *,
-    starts: bool = True,
-    lane: int = 1,
-) -> ChangeStep:
-    """Return the step that changes the source of a channel, or how it is positioned there.
-
-    Args:
-        there: The statement that changes it.
-        back: The statement that undoes this.
-        source: The new source; None = the same one.
-        starts: The channel is started afterwards, even if it was stopped.
-    """
+    replica: Instance, channel: ReplicationChannel, change: ChangeSource, purpose: str, *, starts: bool = True
+) -> Step:
+    """Return the step that changes the source of a channel or its positioning; `starts`: even if it was stopped."""
     stop, start = statements.stop_and_start(replica, channel)
-    return ChangeStep(
-        replica.key,
-        ChangeAction.REPOINT if starts else ChangeAction.RUN,
-        (stop, there, *((start,) if starts else ())),
-        (stop, back, *((start,) if was_running(channel) else ())),
-        channel_name(replica, channel),
-        source or channel.source,
-        channel.source,
-        position_of=replica.key,
-        why=why,
-        lane=lane,
-    )
+    source = channel.source if change.config.source == channel.endpoint else change.config.source
+    then = (start, WaitForReplication(source, channel=channel.name)) if starts else ()
+    step = change_step(replica, purpose, ExpectSource(channel.name, channel.source), stop, change, *then)
+    return replace(step, source=source)

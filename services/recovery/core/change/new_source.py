@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from services.recovery.core import statements
 from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.channel_steps import check_settings, pointed, was_running
+from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, was_running
 from services.recovery.core.change.relocation import (
     check_gtid_mode,
     check_relay_log,
@@ -19,7 +19,9 @@ from services.recovery.core.change.relocation import (
     check_source,
     move_steps,
 )
-from services.recovery.core.model.change import ChangeAction, ChangePlan, ChangeRefusal, ChangeStep, LeftOut, Refused
+from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
+from services.recovery.core.model.step import Step
+from services.recovery.core.operations import ChangeSource, WaitForReplication, dialect_of, sql_of
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -63,9 +65,9 @@ def plan_repoint(context: ChangeContext) -> ChangePlan:
         )
     check_settings(replica, channel)
     check_relay_log(context, replica, channel)
-    again = statements.point(replica, channel, channel.source)
+    again = ChangeSource.of(channel, channel.source)
     why = f"fetch the unapplied transactions again from {channel.source}"
-    return context.plan((replace(pointed(replica, channel, again, again, why), undo=()),))
+    return context.plan((replace(pointed(replica, channel, again, why), undo=()),))
 
 
 def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
@@ -105,15 +107,16 @@ def _all_moved(
 ) -> ChangePlan:
     """Plan one lane for each replica; one that cannot be moved is left out and does not affect the others."""
     below = context.answering(target)
-    steps: list[ChangeStep] = []
+    steps: list[Step] = []
     left_out: list[LeftOut] = []
     moved: list[Instance] = []
     for lane, replica in enumerate(replicas, start=1):
         try:
-            steps += move_steps(_by_channel(context, replica, source), context.answering(replica.key), below, lane)
+            move = move_steps(_by_channel(context, replica, source), context.answering(replica.key), below)
         except Refused as refused:
             left_out.append(LeftOut(replica.key, refused.refusal, refused.reason))
         else:
+            steps += [replace(step, lane=lane) for step in move]
             moved.append(replica)
     if not steps:
         first = left_out[0]
@@ -146,21 +149,13 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
             f"no replication account is known for {primary.key}; set PRIMACY_RECOVERY_REPLICATION_USER and "
             "its password file, or a query, or grant primacy's account SELECT on mysql.slave_master_info",
         )
+    attach = statements.attach(primary, replica.key, channel, user)
     try:
-        sent = tuple(str(each) for each in statements.attach(primary, replica.key, channel, user=user))
+        sql_of(attach, dialect_of(primary))
     except ValueError as error:
         raise Refused(ChangeRefusal.SETTING_LOST, f"a setting of the channel of {replica.key}: {error}") from None
-    dialect = statements.dialect_of(primary)
-    undo = (str(dialect.stop_replica("")), str(dialect.reset_replica_all("")))
-    step = ChangeStep(
-        primary.key,
-        ChangeAction.ATTACH,
-        sent,
-        undo,
-        "",
-        replica.key,
-        why=f"replicate from {replica.key}, which already replicates from it",
-    )
+    why = f"replicate from {replica.key}, which already replicates from it"
+    step = replace(change_step(primary, why, *attach, WaitForReplication(replica.key)), source=replica.key)
     return context.plan((step,), notes=(f"{replica.key} stays read-only",))
 
 
@@ -187,9 +182,9 @@ def plan_detach(context: ChangeContext) -> ChangePlan:
         raise Refused(ChangeRefusal.DETACHED, f"{replica.key} is already detached")
     check_relay_log(context, replica, channel)
     away = InstanceKey(DETACHED + channel.endpoint.host, channel.endpoint.port)
-    there, back = (_named(replica, channel, key) for key in (away, channel.source))
+    change = _named(replica, channel, away)
     why = f"set a source address that does not exist: {away}"
-    return context.plan((pointed(replica, channel, there, back, why, away, starts=False),))
+    return context.plan((pointed(replica, channel, change, why, starts=False),))
 
 
 def plan_reattach(context: ChangeContext) -> ChangePlan:
@@ -198,13 +193,13 @@ def plan_reattach(context: ChangeContext) -> ChangePlan:
     if not channel.source.host.startswith(DETACHED):
         raise Refused(ChangeRefusal.NOT_DETACHED, f"{replica.key} is not detached: its source is {channel.source}")
     source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
-    there, back = (_named(replica, channel, key) for key in (source, channel.source))
-    return context.plan((pointed(replica, channel, there, back, f"replicate from {source} again", source),))
+    change = _named(replica, channel, source)
+    return context.plan((pointed(replica, channel, change, f"replicate from {source} again"),))
 
 
-def _named(replica: Instance, channel: ReplicationChannel, source: InstanceKey) -> str:
-    """Return the statement that changes the source's name and keeps the position of the channel."""
+def _named(replica: Instance, channel: ReplicationChannel, source: InstanceKey) -> ChangeSource:
+    """Return the operation that changes the source's name and keeps the position of the channel."""
     check_settings(replica, channel)
     if channel.gtid_positioning:
-        return statements.point(replica, channel, source, keep_position=True)
-    return statements.point(replica, channel, source, LATER)
+        return ChangeSource.of(channel, source, keep_position=True)
+    return ChangeSource.of(channel, source, LATER)

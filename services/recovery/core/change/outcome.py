@@ -8,26 +8,26 @@ repeated once if this is harmless. So every lane ends completed, undone, or with
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.model.change import ChangeStep
 from services.recovery.core.model.step import Step, StepKind, StepState
 
 _TRIES: Final = 2
 
 
-def _attempts(steps: Sequence[Step], planned: ChangeStep, *kinds: StepKind) -> list[Step]:
+def _attempts(steps: Sequence[Step], planned: Step, *kinds: StepKind) -> list[Step]:
     """Return the attempts at a planned step; one that a leadership transfer prevented does not count."""
     own = (each for each in steps if each.planned == planned.number and each.kind in kinds)
     return [each for each in own if each.state is not StepState.SKIPPED]
 
 
-def last_attempt(steps: Sequence[Step], planned: ChangeStep) -> Step | None:
+def last_attempt(steps: Sequence[Step], planned: Step) -> Step | None:
     """Return the last attempt at a planned step, or at its rollback; None = it was not started."""
     return next(reversed(_attempts(steps, planned, StepKind.CHANGE, StepKind.UNDO)), None)
 
 
-def next_step(lane: Sequence[ChangeStep], steps: Sequence[Step], *, back: bool = False) -> Step | None:
+def next_step(lane: Sequence[Step], steps: Sequence[Step], *, back: bool = False) -> Step | None:
     """Return the next step of a lane, without a number; None if the lane has ended.
 
     Args:
@@ -38,23 +38,30 @@ def next_step(lane: Sequence[ChangeStep], steps: Sequence[Step], *, back: bool =
     return (None if back else _next_change(lane, steps)) or _next_undo(lane, steps)
 
 
-def _next_change(lane: Sequence[ChangeStep], steps: Sequence[Step]) -> Step | None:
+def _next_change(lane: Sequence[Step], steps: Sequence[Step]) -> Step | None:
     for planned in lane:
         tried = _attempts(steps, planned, StepKind.CHANGE)
-        if not tried or (_is_due(tried) and not planned.not_repeatable):
-            sent, source = planned.statements, planned.source
-            return Step(0, StepKind.CHANGE, planned.instance, sent, source=source, planned=planned.number)
+        if not tried or (_is_due(tried) and planned.repeatable):
+            return replace(planned, number=0, planned=planned.number)
         if tried[-1].state is not StepState.DONE:
             break
     return None
 
 
-def _next_undo(lane: Sequence[ChangeStep], steps: Sequence[Step]) -> Step | None:
+def _next_undo(lane: Sequence[Step], steps: Sequence[Step]) -> Step | None:
     for planned in reversed(lane):
         tried = _attempts(steps, planned, StepKind.CHANGE)
         has_effect = bool(tried) and not _changed_nothing(tried[-1])
         if has_effect and planned.undo and _is_due(_attempts(steps, planned, StepKind.UNDO)):
-            return Step(0, StepKind.UNDO, planned.instance, planned.undo, planned=planned.number)
+            return replace(
+                planned,
+                number=0,
+                kind=StepKind.UNDO,
+                operations=planned.undo,
+                undo=(),
+                source=None,
+                planned=planned.number,
+            )
     return None
 
 
@@ -67,12 +74,12 @@ def _changed_nothing(step: Step) -> bool:
     return step.state is StepState.FAILED and step.remaining_statements == step.statements
 
 
-def has_succeeded(lane: Sequence[ChangeStep], steps: Sequence[Step]) -> bool:
+def has_succeeded(lane: Sequence[Step], steps: Sequence[Step]) -> bool:
     ends = (last_attempt(steps, planned) for planned in lane)
     return all(end is not None and (end.kind, end.state) == (StepKind.CHANGE, StepState.DONE) for end in ends)
 
 
-def has_no_effect(planned: Sequence[ChangeStep], steps: Sequence[Step]) -> bool:
+def has_no_effect(planned: Sequence[Step], steps: Sequence[Step]) -> bool:
     """Return whether certainly no server is different than before these planned steps."""
     return all(end is None or _left_nothing(end) for end in (last_attempt(steps, each) for each in planned))
 
@@ -83,7 +90,7 @@ def _left_nothing(end: Step) -> bool:
     return _changed_nothing(end) or (end.state is StepState.DONE and not end.statements)
 
 
-def problems(lanes: Sequence[Sequence[ChangeStep]], steps: Sequence[Step]) -> Iterator[str]:
+def problems(lanes: Sequence[Sequence[Step]], steps: Sequence[Step]) -> Iterator[str]:
     """Yield the error of each failed lane, in one sentence."""
     for lane in lanes:
         wrong = [each for planned in lane for each in _attempts(steps, planned, StepKind.CHANGE) if each.error]

@@ -15,12 +15,18 @@ its binary log has more than its source's.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-from services.recovery.core import statements
 from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.change.channel_steps import check_settings, pointed, started, stopped
-from services.recovery.core.model.change import ChangeAction, ChangeRefusal, ChangeStep, Refused
+from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, started, stopped
+from services.recovery.core.model.change import ChangeRefusal, Refused
+from services.recovery.core.model.step import Step
+from services.recovery.core.operations import (
+    ChangeSource,
+    PositionOf,
+    StartReplicaUntil,
+    StopReplica,
+    WaitForPosition,
+    WaitForTransactions,
+)
 from services.recovery.core.plan.positions import (
     applied_all,
     executed,
@@ -33,7 +39,6 @@ from services.recovery.core.plan.positions import (
     union,
 )
 from services.recovery.core.plan.replicate_from import why_not_replicate_from
-from services.shared.mysql.change_source import LATER
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -43,7 +48,7 @@ from services.shared.topology.server import Flavor, GroupMemberRole
 
 def position_steps(
     context: ChangeContext, replica: Instance, channel: ReplicationChannel, target: Instance
-) -> tuple[ChangeStep, ...]:
+) -> tuple[Step, ...]:
     """Return the steps that move a replica by file and offset."""
     source = context.snapshot.instances.get(channel.source)
     if source is not None and target.key in source.sources:
@@ -76,62 +81,38 @@ def _check(replica: Instance, channel: ReplicationChannel, between: Instance) ->
 
 def _up(
     context: ChangeContext, replica: Instance, channel: ReplicationChannel, source: Instance, target: Instance
-) -> tuple[ChangeStep, ...]:
-    above, wait = source.channels[0], context.request.timeout
-    have_all = ChangeStep(
-        replica.key,
-        ChangeAction.CATCH_UP,
-        source=source.key,
-        timeout=wait,
-        position_of=source.key,
-        own_log=True,
-        why=f"apply the whole binary log of {source.key}",
-    )
+) -> tuple[Step, ...]:
+    above, timeout = source.channels[0], context.request.timeout
+    wait = WaitForPosition(PositionOf(source.key, own_log=True), timeout=timeout)
     return (
         stopped(source, above),
-        have_all,
-        replace(_repointed(replica, channel, target, source), undo_own_log=True),
-        started(source, above, wait),
+        change_step(replica, f"apply the whole binary log of {source.key}", wait),
+        _repointed(replica, channel, target.key, PositionOf(source.key)),
+        started(source, above, timeout),
     )
 
 
 def _below(
     context: ChangeContext, replica: Instance, channel: ReplicationChannel, sibling: Instance
-) -> tuple[ChangeStep, ...]:
-    beside, wait = sibling.channels[0], context.request.timeout
-    halted = stopped(sibling, beside)
-    until = str(statements.dialect_of(sibling).start_replica_until())
+) -> tuple[Step, ...]:
+    beside, timeout, meeting = sibling.channels[0], context.request.timeout, PositionOf(replica.key)
+    reach = WaitForPosition(PositionOf(sibling.key), timeout=timeout)
+    until = StartReplicaUntil(position_of=meeting), WaitForPosition(meeting, exact=True, timeout=timeout)
     return (
-        halted,
-        ChangeStep(
-            replica.key,
-            ChangeAction.CATCH_UP,
-            source=sibling.key,
-            timeout=wait,
-            position_of=sibling.key,
-            why=f"reach the position of {sibling.key}",
-        ),
+        stopped(sibling, beside),
+        change_step(replica, f"reach the position of {sibling.key}", reach),
         stopped(replica, channel),
-        ChangeStep(
-            sibling.key,
-            ChangeAction.UNTIL,
-            (until,),
-            halted.statements,
-            source=replica.key,
-            timeout=wait,
-            position_of=replica.key,
-            why=f"stop exactly at the position of {replica.key}",
-        ),
-        replace(_repointed(replica, channel, sibling, sibling), own_log=True),
-        started(sibling, beside, wait),
+        change_step(StopReplica().apply(sibling), f"stop exactly at the position of {replica.key}", *until),
+        _repointed(replica, channel, sibling.key, PositionOf(sibling.key, own_log=True)),
+        started(sibling, beside, timeout),
     )
 
 
-def _repointed(replica: Instance, channel: ReplicationChannel, target: Instance, between: Instance) -> ChangeStep:
-    """Return the re-point, at a position read from the server in between; the same applies to its rollback."""
-    there, back = (statements.point(replica, channel, key, LATER) for key in (target.key, channel.source))
-    why = f"replicate from {target.key} instead of {channel.source}"
-    return replace(pointed(replica, channel, there, back, why, target.key), position_of=between.key)
+def _repointed(
+    replica: Instance, channel: ReplicationChannel, target: InstanceKey, position: PositionOf | None = None
+) -> Step:
+    change = ChangeSource.of(channel, target, position)
+    return pointed(replica, channel, change, f"replicate from {target} instead of {channel.source}")
 
 
 def check_relay_log(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> None:
@@ -158,9 +139,7 @@ def _is_elsewhere(context: ChangeContext, replica: Instance, channel: Replicatio
     return left is not None and not left
 
 
-def move_steps(
-    context: ChangeContext, replica: Instance, target: Instance, lane: int = 1, *, alone: bool = False
-) -> tuple[ChangeStep, ...]:
+def move_steps(context: ChangeContext, replica: Instance, target: Instance, *, alone: bool = False) -> tuple[Step, ...]:
     """Return the steps that re-point a replica to another source.
 
     Args:
@@ -174,7 +153,7 @@ def move_steps(
     if alone and not channel.gtid_positioning:
         return position_steps(context, replica, channel, target)
     check_gtid(context, replica, target, channel)
-    return repoint_steps(replica, channel, target.key, lane)
+    return repoint_steps(replica, channel, target)
 
 
 def check_place(context: ChangeContext, replica: Instance, target: Instance) -> None:
@@ -281,18 +260,14 @@ def _will_have(context: ChangeContext, target: Instance) -> GtidSet | None:
     return everything
 
 
-def repoint_steps(
-    replica: Instance, channel: ReplicationChannel, target: InstanceKey, lane: int
-) -> tuple[ChangeStep, ...]:
-    """Return the steps of a re-point, and the statements that undo them.
+def repoint_steps(replica: Instance, channel: ReplicationChannel, target: Instance) -> tuple[Step, ...]:
+    """Return the steps of a re-point by GTID.
 
     A MariaDB replica is refused by a source that lacks transactions of the replica: so replication is stopped first,
     until the source has caught up with it.
     """
-    there, back = (statements.point(replica, channel, key) for key in (target, channel.source))
-    why = f"replicate from {target} instead of {channel.source}"
-    repoint = pointed(replica, channel, there, back, why, target, lane=lane)
+    repoint = _repointed(replica, channel, target.key)
     if replica.flavor is not Flavor.MARIADB:
         return (repoint,)
-    wait = ChangeStep(target, ChangeAction.CATCH_UP, source=replica.key, why=f"catch up with {replica.key}", lane=lane)
-    return stopped(replica, channel, lane), wait, repoint
+    wait = change_step(target, f"catch up with {replica.key}", WaitForTransactions(replica.key))
+    return stopped(replica, channel), wait, repoint

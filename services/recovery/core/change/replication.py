@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from services.recovery.core import statements
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import (
+    change_step,
     channel_name,
     check_settings,
     pointed,
@@ -16,10 +17,25 @@ from services.recovery.core.change.channel_steps import (
     was_running,
 )
 from services.recovery.core.change.relocation import check_gtid, check_gtid_mode
-from services.recovery.core.model.change import ChangeAction, ChangePlan, ChangeRefusal, ChangeStep, Refused
+from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.model.step import Step
+from services.recovery.core.operations import (
+    ChangeSource,
+    InjectEmpty,
+    ResetReplica,
+    SetDelay,
+    SetSemiSync,
+    SkipEventGroup,
+    StartReplica,
+    StopReplica,
+    Threads,
+    WaitForApplier,
+    WaitForReplication,
+    dialect_of,
+)
 from services.recovery.core.plan.semi_sync import acknowledges_at_start
 from services.recovery.core.plan.situation import Situation
-from services.shared.mysql.change_source import LATER, change_channel
+from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED
@@ -30,19 +46,18 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     channel = _attached(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
-    stop, start = statements.stop_and_start(replica, channel)
-    undo = () if was_running(channel) else (stop,)
-    first = _take_part(context, replica, channel)
-    return context.plan((*first, _start(context, replica, channel, (start,), undo, "replicate")))
+    return context.plan(
+        (*_semi_sync_at_start(context, replica, channel), started(replica, channel, context.request.timeout))
+    )
 
 
 def plan_restart(context: ChangeContext) -> ChangePlan:
     """Plan to restart both threads of a replica, so that they adopt changed settings."""
     replica = context.instance
     channel = _attached(context, replica)
-    both = statements.stop_and_start(replica, channel)
-    first = _take_part(context, replica, channel)
-    return context.plan((*first, _start(context, replica, channel, both, (), "restart replication")))
+    operations = stopped(replica, channel).operations + started(replica, channel, context.request.timeout).operations
+    restart = change_step(replica, "restart replication", *operations, reversible=False)
+    return context.plan((*_semi_sync_at_start(context, replica, channel), restart))
 
 
 def plan_stop(context: ChangeContext) -> ChangePlan:
@@ -60,16 +75,11 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
             f"{replica.key} applies changes only after {channel.sql_delay.total_seconds():g} s: "
             "stop it at once, or change the delay first",
         )
-    dialect = statements.dialect_of(replica)
-    name = channel_name(replica, channel)
-    stop_receiving = (str(dialect.stop_io_thread(name)), str(dialect.start_sql_thread(name)))
-    timeout = context.request.timeout
+    name, timeout = channel_name(replica, channel), context.request.timeout
     return context.plan(
         (
-            replace(stopped(replica, channel), statements=stop_receiving, why="stop the IO thread"),
-            ChangeStep(
-                replica.key, ChangeAction.DRAIN, channel=name, timeout=timeout, why="apply the rest of the relay log"
-            ),
+            change_step(replica, "stop the IO thread", StopReplica(Threads.IO, name), StartReplica(Threads.SQL, name)),
+            change_step(replica, "apply the rest of the relay log", WaitForApplier(channel=name, timeout=timeout)),
             stopped(replica, channel),
         )
     )
@@ -78,11 +88,10 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
 def plan_reset(context: ChangeContext) -> ChangePlan:
     replica = context.instance
     channel = context.channel_of(replica)
-    forget = str(statements.dialect_of(replica).reset_replica_all(channel.name))
     return context.plan(
         (
             stopped(replica, channel),
-            ChangeStep(replica.key, statements=(forget,), why=f"remove the channel from {channel.source}"),
+            change_step(replica, f"remove the channel from {channel.source}", ResetReplica(channel.name)),
         ),
         notes=("the account, the password and every setting of the channel are deleted: this cannot be undone",),
     )
@@ -95,7 +104,7 @@ def _attached(context: ChangeContext, replica: Instance) -> ReplicationChannel:
     return channel
 
 
-def _take_part(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> tuple[ChangeStep, ...]:
+def _semi_sync_at_start(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> tuple[Step, ...]:
     """Return the step that sets the semi-synchronous settings of a replica before it is started.
 
     A replica with a priority does not wait for acknowledgements itself. Whether it acknowledges depends on its priority
@@ -104,32 +113,11 @@ def _take_part(context: ChangeContext, replica: Instance, channel: ReplicationCh
     """
     when = context.snapshot.snapshot_time or datetime.fromtimestamp(0, UTC)
     acknowledges = acknowledges_at_start(Situation(context.snapshot, channel.source, when, context.policy), replica)
-    waits = bool(replica.semi_sync.source_enabled) and (replica.semi_sync.priority or 0) > 0
-    both = () if acknowledges is None else statements.acknowledge(replica, acknowledges)
-    switches = (*((statements.source_side(replica, False),) if waits else ()), *both)
-    sent = tuple(dict.fromkeys(each for each in switches if each.startswith("SET ")))
-    if not sent:
+    waits = replica.semi_sync.source_enabled and (acknowledges or (replica.semi_sync.priority or 0) > 0)
+    if not waits and acknowledges is None:
         return ()
-    undo = tuple(_opposite(each) for each in reversed(sent))
     why = "set semi-synchronous replication as required by its priority and its source"
-    return (ChangeStep(replica.key, statements=sent, undo=undo, why=why),)
-
-
-def _opposite(switch: str) -> str:
-    name, _, value = switch.rpartition(" = ")
-    return f"{name} = {'OFF' if value == 'ON' else 'ON'}"
-
-
-def _start(
-    context: ChangeContext,
-    replica: Instance,
-    channel: ReplicationChannel,
-    sent: tuple[str, ...],
-    undo: tuple[str, ...],
-    why: str,
-) -> ChangeStep:
-    name, timeout = channel_name(replica, channel), context.request.timeout
-    return ChangeStep(replica.key, ChangeAction.START, sent, undo, name, timeout=timeout, why=why)
+    return (change_step(replica, why, SetSemiSync(source=False if waits else None, replica=acknowledges)),)
 
 
 def plan_skip(context: ChangeContext) -> ChangePlan:
@@ -137,13 +125,13 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
     channel = context.channel_of(replica)
     if channel.sql_state is ThreadState.ON or not channel.sql_errno:
         raise Refused(ChangeRefusal.NOT_FAILED, f"the applier of {replica.key} did not stop with an error")
-    if channel.gtid_positioning and not statements.dialect_of(replica).mariadb:
+    if channel.gtid_positioning and not dialect_of(replica).mariadb:
         gtid = context.details.failed_transaction
         if not gtid or gtid.upper().startswith("ANONYMOUS"):
             raise Refused(
                 ChangeRefusal.UNKNOWN_TRANSACTION, f"{replica.key} does not report the transaction at which it stopped"
             )
-        skip, why, once = statements.inject_empty(gtid), f"count {gtid} as executed", False
+        skip = change_step(replica, f"count {gtid} as executed", InjectEmpty(gtid))
     elif channel.gtid_positioning:
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
@@ -151,12 +139,11 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
             "switch to file and offset first",
         )
     else:
-        counter = statements.dialect_of(replica).skip_counter_variable
-        skip, why, once = (f"SET GLOBAL {counter} = 1",), "skip one event group", True
+        skip = change_step(replica, "skip one event group", SkipEventGroup())
     return context.plan(
         (
             stopped(replica, channel),
-            ChangeStep(replica.key, statements=skip, not_repeatable=once, why=why),
+            skip,
             started(replica, channel, context.request.timeout),
         ),
         notes=(f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}",),
@@ -175,41 +162,17 @@ def plan_delay(context: ChangeContext) -> ChangePlan:
     if channel.sql_delay == delay:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"the delay of {replica.key} is already {delay.total_seconds():g} s")
     check_settings(replica, channel)
-    mariadb = statements.dialect_of(replica).mariadb
+    mariadb = dialect_of(replica).mariadb
     if not mariadb and channel.io_state is ThreadState.OFF:
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
             f"the IO thread of {replica.key} is stopped: its relay logs would be deleted; start replication first",
         )
-    sent, undo = _delayed(replica, channel, delay.total_seconds()), _delayed(
-        replica, channel, channel.sql_delay.total_seconds()
-    )  # fmt: skip
-    ran = was_running(channel) if mariadb else channel.sql_state is ThreadState.ON
-    step = ChangeStep(
-        replica.key,
-        ChangeAction.START if ran else ChangeAction.RUN,
-        sent if ran else sent[:-1],
-        undo if ran else undo[:-1],
-        channel_name(replica, channel),
-        why=f"change the delay from {channel.sql_delay.total_seconds():g} s to {delay.total_seconds():g} s",
-    )
-    return context.plan((step,))
-
-
-def _delayed(replica: Instance, channel: ReplicationChannel, seconds: float) -> tuple[str, ...]:
-    dialect = statements.dialect_of(replica)
-    name = channel_name(replica, channel)
-    option = f"{dialect.source_word}_DELAY = {int(seconds)}"
-    if dialect.mariadb:
-        assert channel.heartbeat_period is not None
-        kept = f"MASTER_HEARTBEAT_PERIOD = {channel.heartbeat_period.total_seconds():.3f}"
-        stop, start = statements.stop_and_start(replica, channel)
-        return stop, change_channel(dialect, channel.name, option, kept), start
-    return (
-        str(dialect.stop_sql_thread(name)),
-        change_channel(dialect, channel.name, option),
-        str(dialect.start_sql_thread(name)),
-    )
+    stop = StopReplica(Threads.BOTH if mariadb else Threads.SQL, channel_name(replica, channel))
+    change = SetDelay(channel.name, delay, receiving=not mariadb, heartbeat_period=channel.heartbeat_period)
+    wait = (WaitForReplication(channel.source, channel=channel.name),) if channel.replicating else ()
+    why = f"change the delay from {channel.sql_delay.total_seconds():g} s to {delay.total_seconds():g} s"
+    return context.plan((change_step(replica, why, stop, change, *stop.undo(replica), *wait),))
 
 
 def plan_enable_gtid(context: ChangeContext) -> ChangePlan:
@@ -221,10 +184,9 @@ def plan_enable_gtid(context: ChangeContext) -> ChangePlan:
     check_gtid_mode(replica)
     positioned = replace(channel, gtid_positioning=True)
     check_gtid(context, replica, context.answering(channel.source), positioned)
-    there = statements.point(replica, channel, channel.source)
-    back = statements.point(replica, channel, channel.source, LATER)
+    change = ChangeSource.of(channel, channel.source)
     why, ran = "switch to GTID auto-positioning", was_running(channel)
-    return context.plan((pointed(replica, channel, there, back, why, starts=ran),))
+    return context.plan((pointed(replica, channel, change, why, starts=ran),))
 
 
 def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
@@ -236,10 +198,9 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
     if channel.settings is not None and channel.settings.gtid_only:
         raise Refused(ChangeRefusal.NO_GTID, f"the channel of {replica.key} stores no file positions (GTID_ONLY = 1)")
     check_settings(replica, channel)
-    there = statements.point(replica, channel, channel.source, LATER)
-    back = statements.point(replica, channel, channel.source)
+    change = ChangeSource.of(channel, channel.source, LATER)
     why, ran = "switch to file and offset", was_running(channel)
-    return context.plan((pointed(replica, channel, there, back, why, starts=ran),))
+    return context.plan((pointed(replica, channel, change, why, starts=ran),))
 
 
 def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
@@ -265,7 +226,7 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     return context.plan(steps)
 
 
-def _source_step(context: ChangeContext, instance: Instance, on: bool) -> ChangeStep:
+def _source_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
     needed = instance.semi_sync.wait_for_replica_count or 1
     ackers = [each for each in context.snapshot.direct_replicas(instance.key) if _acknowledges(each)]
     if on and len(ackers) < needed:
@@ -275,11 +236,10 @@ def _source_step(context: ChangeContext, instance: Instance, on: bool) -> Change
             "replica side on others first",
         )
     why = "wait for replicas to acknowledge" if on else "stop waiting for acknowledgements"
-    there, back = (statements.source_side(instance, value) for value in (on, not on))
-    return ChangeStep(instance.key, statements=(there,), undo=(back,), why=why)
+    return change_step(instance, why, SetSemiSync(source=on))
 
 
-def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> ChangeStep:
+def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
     for source in (context.snapshot.instances.get(key) for key in instance.sources):
         if on or source is None or not source.semi_sync.source_enabled:
             continue
@@ -296,7 +256,7 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Chang
             )
     why = "acknowledge received transactions" if on else "stop acknowledging"
     there, back = (statements.acknowledge(instance, value) for value in (on, not on))
-    return ChangeStep(instance.key, statements=there, undo=back, why=why)
+    return replace(change_step(instance, why, *there), undo=back)
 
 
 def _acknowledges(replica: Instance) -> bool:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.recovery.core import statements
 from services.recovery.core.change.change_context import ChangeContext
-from services.recovery.core.model.change import ChangePlan, ChangeRefusal, ChangeStep, Refused
+from services.recovery.core.change.channel_steps import change_step
+from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
 from services.recovery.core.plan.positions import executed, missing
-from services.shared.mysql.dialect import literal
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
@@ -41,8 +41,7 @@ def plan_purge(context: ChangeContext) -> ChangePlan:
             f"{logs[0]} is the oldest binary log of {instance.key}: there is nothing to purge",
         )
     gone = logs.index(stays)
-    sent = (f"PURGE BINARY LOGS TO {literal(stays)}",)
-    step = ChangeStep(instance.key, statements=sent, why=f"purge the binary logs before {stays} ({gone} files)")
+    step = change_step(instance, f"purge the binary logs before {stays} ({gone} files)", PurgeBinaryLogs(stays))
     return context.plan((step,), notes=("only replicas that primacy knows are checked: discover all others first",))
 
 
@@ -88,10 +87,6 @@ def _answering(context: ChangeContext, instance: Instance, replica: Instance) ->
         ) from None
 
 
-MOST: Final = 200
-"""Maximum number of injected transactions: with more, the replica should be cloned."""
-
-
 def plan_inject(context: ChangeContext) -> ChangePlan:
     replica = context.instance
     primary = _primary(context, replica)
@@ -110,13 +105,12 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
         raise Refused(
             ChangeRefusal.NOTHING_TO_DO, f"{replica.key} has no errant transactions: {primary.key} has all of them"
         )
-    if chosen.count() > MOST:
+    if chosen.count() > MAX_INJECTED:
         raise Refused(
             ChangeRefusal.TOO_MANY,
-            f"{chosen.count()} transactions are more than {MOST}: clone {replica.key} again, or name some of them",
+            f"{chosen.count()} transactions exceed {MAX_INJECTED}: clone {replica.key} again, or name some of them",
         )
-    sent = tuple(statement for gtid in chosen.each() for statement in statements.inject_empty(gtid))
-    step = ChangeStep(primary.key, statements=sent, why=f"count {chosen} as executed")
+    step = change_step(primary, f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
     return context.plan(
         (step,), notes=(f"{replica.key} keeps the changes of these transactions: compare its data with the primary's",)
     )
@@ -162,42 +156,22 @@ def plan_kill(context: ChangeContext) -> ChangePlan:
             f"session {number} of {instance.key} is {session.user}'s ({session.command}): it belongs to the server, "
             "a replica or primacy",
         )
-    word = "KILL" if context.request.whole_session else "KILL QUERY"
     what = "the session" if context.request.whole_session else "the query"
-    step = ChangeStep(
-        instance.key, statements=(f"{word} {number:d}",), not_repeatable=True, why=f"end {what} of {session.user}"
-    )
+    step = change_step(instance, f"end {what} of {session.user}", Kill(number, context.request.whole_session))
     return context.plan((step,))
-
-
-_PATIENCE = "SET SESSION lock_wait_timeout = 3"
-"""The server's timeout is shorter than the client's: a waiting statement would also block every commit."""
 
 
 def plan_read_only(context: ChangeContext) -> ChangePlan:
     instance = context.instance
     wanted = context.request.read_only
-    dialect = statements.dialect_of(instance)
+    dialect = dialect_of(instance)
     complete = dialect.mariadb or not wanted or instance.super_read_only is not False
     if instance.read_only is wanted and complete:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{instance.key} is already {'read-only' if wanted else 'writable'}")
     if not wanted:
         _check_only_writer(context, instance)
-    there = (_PATIENCE, str(dialect.set_read_only(wanted)))
-    back = _as_it_was(instance)
-    why = "make it read-only" if wanted else "make it writable"
-    step = ChangeStep(instance.key, statements=there, undo=back, why=why)
+    step = change_step(instance, "make it read-only" if wanted else "make it writable", SetReadOnly(wanted))
     return context.plan((step,), notes=_notes(context, instance))
-
-
-def _as_it_was(instance: Instance) -> tuple[str, ...]:
-    dialect = statements.dialect_of(instance)
-    if instance.read_only is None:
-        return ()
-    if instance.read_only and not dialect.mariadb and not instance.super_read_only:
-        return (_PATIENCE, "SET GLOBAL read_only = ON", "SET GLOBAL super_read_only = OFF")
-    back = statements.refuse_writes(instance) if instance.read_only else str(dialect.set_read_only(False))
-    return (_PATIENCE, back)
 
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:

@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass
 from datetime import timedelta
 
+from services.recovery.core.model.step import Step
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.key import InstanceKey
 
@@ -77,39 +78,6 @@ class ChangeRefusal(enum.Enum):
     RELAY_LOG_NEEDED = "relay_log_needed"
 
 
-class ChangeAction(enum.Enum):
-    """What a step does besides sending its statements; the names are explained in `change.proto`."""
-
-    RUN = "run"
-    REPOINT = "repoint"
-    ATTACH = "attach"
-    START = "start"
-    DRAIN = "drain"
-    CATCH_UP = "catch_up"
-    UNTIL = "until"
-
-
-@dataclass(frozen=True, slots=True)
-class ChangeStep:
-    """One step on one server; fields as in `change.proto`."""
-
-    instance: InstanceKey
-    action: ChangeAction = ChangeAction.RUN
-    statements: tuple[str, ...] = ()
-    undo: tuple[str, ...] = ()
-    channel: str | None = None
-    source: InstanceKey | None = None
-    expected: InstanceKey | None = None
-    timeout: timedelta = timedelta(seconds=10)
-    not_repeatable: bool = False
-    position_of: InstanceKey | None = None
-    own_log: bool = False
-    undo_own_log: bool = False
-    why: str = ""
-    number: int = 0
-    lane: int = 1
-
-
 @dataclass(frozen=True, slots=True)
 class LeftOut:
     """An instance that is not changed although others are, with the reason."""
@@ -155,7 +123,7 @@ class ChangePlan:
     cluster_id: str
     instance: InstanceKey
     target: InstanceKey | None = None
-    steps: tuple[ChangeStep, ...] = ()
+    steps: tuple[Step, ...] = ()
     refusal: ChangeRefusal | None = None
     refusal_reason: str = ""
     left_out: tuple[LeftOut, ...] = ()
@@ -164,7 +132,7 @@ class ChangePlan:
     reason: str = ""
 
     @property
-    def lanes(self) -> tuple[tuple[ChangeStep, ...], ...]:
+    def lanes(self) -> tuple[tuple[Step, ...], ...]:
         """The steps of each lane; lanes run in parallel and fail independently."""
         numbers = dict.fromkeys(step.lane for step in self.steps)
         return tuple(tuple(step for step in self.steps if step.lane == number) for number in numbers)

@@ -180,7 +180,7 @@ class Recovery:
         promote = self.last_step(StepKind.PROMOTE)
         if promote is None or promote.source != self.failed:
             return False
-        return not any("read_only" in statement for statement in promote.statements)
+        return not promote.enables_writes
 
     def last_step(self, kind: StepKind, instance: InstanceKey | None = None) -> Step | None:
         """Return the newest step of a kind (on an instance, if given), or None."""

@@ -6,8 +6,14 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from typing import Any, TypeVar
 
+from services.recovery.core.operations import DEFAULT_DIALECT, Operation, Operations, dialect_of, sql_of, undo_of
+from services.shared.mysql.dialect import Dialect
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+
+OperationT = TypeVar("OperationT", bound=Operation)
 
 
 class StepKind(enum.Enum):
@@ -62,13 +68,15 @@ class Step:
     """One step of a plan or a recovery. Fields as in `recovery.proto`.
 
     Attributes:
+        undo: The operations of its rollback.
+        dialect: That of its server, for showing the statements.
         hold: Longest time its statements may run after the intent was proposed; None: it changes no server.
     """
 
     number: int
     kind: StepKind
     instance: InstanceKey | None = None
-    statements: tuple[str, ...] = ()
+    operations: Operations = ()
     state: StepState = StepState.PLANNED
     start_time: datetime | None = None
     elapsed: timedelta | None = None
@@ -78,8 +86,43 @@ class Step:
     hold: timedelta | None = None
     source: InstanceKey | None = None
     subject: str = ""
-    undo: tuple[str, ...] = ()
+    undo: Operations = ()
     planned: int = 0
+    lane: int = 0
+    purpose: str = ""
+    dialect: Dialect = DEFAULT_DIALECT
+
+    @property
+    def statements(self) -> tuple[str, ...]:
+        """The SQL of its operations, for people."""
+        return sql_of(self.operations, self.dialect)
+
+    @property
+    def undo_statements(self) -> tuple[str, ...]:
+        return sql_of(self.undo, self.dialect)
+
+    @property
+    def enables_writes(self) -> bool:
+        return any(operation.enables_writes for operation in self.operations)
+
+    @property
+    def discards_relay_log(self) -> bool:
+        return any(operation.discards_relay_log for operation in self.operations)
+
+    @property
+    def repeatable(self) -> bool:
+        return all(operation.repeatable for operation in self.operations)
+
+    def operations_of(self, kind: type[OperationT]) -> tuple[OperationT, ...]:
+        return tuple(operation for operation in self.operations if isinstance(operation, kind))
+
+
+def step_on(
+    instance: Instance, kind: StepKind, operations: Iterable[Operation] = (), *, reversible: bool = False, **fields: Any
+) -> Step:
+    """Return a step without a number; a reversible one has the undo that restores the instance as given."""
+    step = Step(0, kind, instance.key, tuple(operations), dialect=dialect_of(instance), **fields)
+    return replace(step, undo=undo_of(step.operations, instance)) if reversible else step
 
 
 def numbered(steps: Iterable[Step], first: int = 1) -> tuple[Step, ...]:

@@ -21,7 +21,7 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.plan.failover import other_of_pair, plan_co_primary, plan_failover, refused
 from services.recovery.core.plan.positions import channel_from
 from services.recovery.core.plan.relocation import is_group_member, plan_group_member, plan_intermediate
@@ -42,7 +42,7 @@ def plan_reconnect(situation: Situation) -> FailoverPlan:
     looked = [(each, _why_left_out(each, source)) for each in situation.replicas]
     entries = tuple(PromotionCandidate.of(each.key, why, "its IO thread reconnects") for each, why in looked)
     steps = [
-        Step(0, StepKind.RECONNECT, each.key, statements.reconnect(each, source)) for each, why in looked if why is None
+        step_on(each, StepKind.RECONNECT, statements.reconnect(each, source)) for each, why in looked if why is None
     ]
     if not steps:
         reason = f"no replica of {source} could reconnect without a risk to its relay log"

@@ -25,6 +25,7 @@ from typing import cast
 
 from services.recovery.core import statements
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
+from services.recovery.core.operations import dialect_of, sql_of
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.gtid import (
     GtidFormatError,
@@ -274,7 +275,7 @@ def salvage(replica: Instance, source: InstanceKey) -> tuple[str, ...]:
 
     No other statement may be sent before: a new source, or a restart with `relay_log_recovery`, deletes the relay log.
     """
-    apply = statements.apply_received(replica, source)
+    apply = sql_of(statements.apply_received(replica, source), dialect_of(replica))
     left = unapplied(replica, source)
     if not isinstance(left, MysqlGtidSet) or not left:
         return apply

@@ -30,7 +30,8 @@ from services.recovery.core.model.plan import (
     PlanRefusal,
 )
 from services.recovery.core.model.recovery import Record
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, PersistReadOnly, SetReadOnly
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.positions import executed, missing, purged, salvage, unapplied
 from services.recovery.core.plan.replicate_from import why_not_replicate_from
@@ -44,9 +45,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.sources import upstream_of
-
-MAX_INJECTED: Final = 100
-"""Maximum number of injected empty transactions; beyond that, a clone is less work and gives equal data."""
 
 Obstacle = tuple[PlanRefusal, str]
 
@@ -150,7 +148,7 @@ def _with_extra(situation: Situation, former: Instance, present: Instance, extra
 
 def _attach(former: Instance, present: Instance) -> tuple[Step, ...]:
     sent = statements.attach_shown(former, present.key)
-    return fence_step(former), Step(0, StepKind.ATTACH, former.key, sent, source=present.key)
+    return fence_step(former), step_on(former, StepKind.ATTACH, sent, source=present.key)
 
 
 def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> FailoverPlan:
@@ -160,8 +158,8 @@ def _inject(situation: Situation, former: Instance, present: Instance, extra: Gt
     if extra.count() > MAX_INJECTED:
         reason = f"{extra.count()} transactions exceed the limit of {MAX_INJECTED} empty transactions: clone it"
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-    sent = tuple(sql for gtid in extra.each() for sql in statements.inject_empty(gtid))
-    inject = Step(0, StepKind.INJECT, present.key, sent)
+    sent = map(InjectEmpty, extra.each())
+    inject = step_on(present, StepKind.INJECT, sent)
     proof = f"{extra} were never acknowledged; {former.key} keeps their changes, which no other server has"
     fence, attach = _attach(former, present)
     return _of(situation, (fence, inject, attach), proof)
@@ -176,9 +174,9 @@ def _clone(situation: Situation, former: Instance, present: Instance, given_up: 
         reason = f"no healthy instance with the version of {former.key} ({former.version}) can be the clone donor"
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
     fence, attach = _attach(former, present)
-    clone = Step(0, StepKind.CLONE, former.key, statements.clone_shown(donor.key), source=donor.key)
+    clone = step_on(former, StepKind.CLONE, statements.clone(donor.key), source=donor.key)
     gone = f"{given_up.never_acknowledged} were never acknowledged; " if given_up.never_acknowledged else ""
-    attach = replace(attach, statements=(*attach.statements, statements.FORGET_READ_ONLY))
+    attach = replace(attach, operations=(*attach.operations, PersistReadOnly(False)))
     return _of(
         situation, (fence, clone, fence, attach), f"{gone}all data of {former.key} is replaced by a copy of {donor.key}"
     )
@@ -219,7 +217,7 @@ def plan_writable(situation: Situation) -> FailoverPlan:
     doubt = next(doubts(primary, situation.snapshot), "")
     if doubt:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, doubt)
-    writable = Step(0, StepKind.MAKE_WRITABLE, primary.key, statements.make_writable(primary))
+    writable = step_on(primary, StepKind.MAKE_WRITABLE, (SetReadOnly(False),))
     loss = _loss(primary) if restarted else NO_PROMOTION
     return situation.plan(primary.key, (writable, Step(0, StepKind.VERIFY, primary.key)), loss)
 

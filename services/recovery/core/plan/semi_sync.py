@@ -13,7 +13,8 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.operations import ReleaseCommits
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.situation import Situation, silence
 from services.recovery.core.plan.steps import preflight_steps
@@ -102,11 +103,10 @@ def _why_excluded(replica: Instance) -> tuple[Refusal, str] | None:
 def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: Sequence[Instance]) -> FailoverPlan:
     # Enable before disabling: in the other order the primary could wait without any acknowledging replica.
     steps = list(preflight_steps(situation.primary, situation.replicas))
-    steps += [Step(0, StepKind.SEMI_SYNC, each.key, statements.acknowledge(each, True)) for each in switched_on]
-    steps += [Step(0, StepKind.SEMI_SYNC, each.key, statements.acknowledge(each, False)) for each in switched_off]
+    steps += [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, True)) for each in switched_on]
+    steps += [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, False)) for each in switched_off]
     if switched_on and situation.kind is RecoveryKind.LOCKED_SEMI_SYNC:
-        sent = statements.release_commits(situation.primary)
-        steps.append(Step(0, StepKind.SEMI_SYNC, situation.failed, sent))
+        steps.append(step_on(situation.primary, StepKind.SEMI_SYNC, (ReleaseCommits(),)))
     entries = []
     for replica in situation.replicas:
         word = "on" if replica in switched_on else "off" if replica in switched_off else "unchanged"

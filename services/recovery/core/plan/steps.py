@@ -1,4 +1,4 @@
-"""The steps of a plan, with the exact statements. Pure; a real recovery creates its steps here too.
+"""The steps of a plan, with their operations. Pure; a real recovery creates its steps here too.
 
 The time until a cluster is writable again is estimated from typical step durations and the known backlog.
 """
@@ -8,17 +8,30 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from itertools import chain
 from typing import Final
 
 from services.recovery.core import statements
 from services.recovery.core.model.recovery import SemiSyncSource
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.operations import (
+    ChangeSource,
+    KillSessions,
+    Operations,
+    ResetReplica,
+    SetReadLock,
+    SetReadOnly,
+    SetSemiSync,
+    StartReplica,
+    Threads,
+    dialect_of,
+    undo_of,
+)
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from, kept
 from services.recovery.core.plan.promotion_choice import PromotionChoice
 from services.recovery.core.plan.situation import Situation, read_from
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.change_source import LATER
-from services.shared.mysql.read_only import LOCK_ALL, UNLOCK_ALL
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -41,8 +54,8 @@ def why_unprotected(waits: SemiSyncSource, successor: Instance, ready: int) -> s
     return ""
 
 
-def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int) -> tuple[str, ...]:
-    """Return the statements that make a new primary wait for acknowledgements as the old one did, if it can.
+def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int) -> Operations:
+    """Return the operations that make a new primary wait for acknowledgements as the old one did, if it can.
 
     If the new primary is configured to wait but has too few acknowledging replicas, its wait is disabled: otherwise its
     commits would hang.
@@ -54,19 +67,14 @@ def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int
     own = waits_for(successor)
     wanted = waits or own
     if wanted is not None and why_unprotected(wanted, successor, ready):
-        return (statements.source_side(successor, False),) if own is not None else ()
-    return () if waits is None else statements.wait_for_acknowledgements(successor, waits)
-
-
-KILL_SESSIONS = "KILL each application session"
-"""How a plan shows the statements that depend on the connected sessions."""
-RELEASE: Final = "if it is blocked: KILL each application session, disable the wait for acknowledgements, and retry"
-"""How a plan shows the handling of sessions that block a statement."""
+        return (SetSemiSync(source=False),) if own is not None else ()
+    if waits is None:
+        return ()
+    return (SetSemiSync(source=True, replica_count=waits.wait_for_replica_count, timeout=waits.timeout),)
 
 
 def fence_step(failed: Instance) -> Step:
-    undo = statements.undo_read_only(failed) if failed.read_only is False else ()
-    return Step(0, StepKind.FENCE, failed.key, (*statements.make_read_only(failed), KILL_SESSIONS), undo=undo)
+    return step_on(failed, StepKind.FENCE, statements.make_read_only(failed), reversible=failed.read_only is False)
 
 
 def lock_out_step(failed: Instance) -> Step:
@@ -74,14 +82,14 @@ def lock_out_step(failed: Instance) -> Step:
 
     It waits for nothing, so it can be sent as soon as that server responds again.
     """
-    told = "sent as soon as this server responds again"
-    return Step(0, StepKind.LOCK_OUT, failed.key, statements.make_read_only(failed)[:1], outcome=told)
+    outcome = "sent as soon as this server responds again"
+    return step_on(failed, StepKind.LOCK_OUT, statements.make_read_only(failed)[:1], outcome=outcome)
 
 
 def _planned_fence(situation: Situation) -> Step:
     """Return the fence for a plan, with its effect on the promotion if policy requires it."""
-    told = "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
-    return replace(fence_step(situation.primary), outcome=told if situation.policy.fence_required else "")
+    outcome = "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
+    return replace(fence_step(situation.primary), outcome=outcome if situation.policy.fence_required else "")
 
 
 def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:
@@ -89,21 +97,20 @@ def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[St
 
 
 def block_step(primary: Instance) -> Step:
-    undo = statements.undo_read_only(primary)
-    if statements.dialect_of(primary).mariadb:
-        sent = (LOCK_ALL, *statements.make_read_only(primary))
-        return Step(0, StepKind.BLOCK, primary.key, sent, undo=(UNLOCK_ALL, *undo))
-    sent = (str(statements.dialect_of(primary).set_read_only(True)), RELEASE)
-    return Step(0, StepKind.BLOCK, primary.key, sent, undo=undo)
+    """Return the step that blocks writes. If sessions obstruct it, it becomes a fence, so it has the undo of one."""
+    fence = statements.make_read_only(primary)
+    undo = undo_of(fence, SetReadOnly(False).apply(primary))
+    if dialect_of(primary).mariadb:
+        return step_on(primary, StepKind.BLOCK, (SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
+    return step_on(primary, StepKind.BLOCK, (SetReadOnly(True),), undo=undo)
 
 
 def demote_step(primary: Instance, target: Instance) -> Step:
     """Return the step that configures the old primary's channel from the new one, while it is still writable."""
     like = channel_from(target, primary.key)
     assert like is not None, "the candidate replicates from it"
-    attached = str(statements.demote(primary, target.key, like))
-    sent, undo = (*statements.drop_left_over(primary), attached), statements.undo_demote(primary)
-    return Step(0, StepKind.DEMOTE, primary.key, sent, undo=undo)
+    operations = (*statements.drop_left_over(primary), statements.demote(primary, target.key, like))
+    return step_on(primary, StepKind.DEMOTE, operations, undo=(ResetReplica(),))
 
 
 def follow_step(primary: Instance, target: Instance, *, by_position: bool = False) -> Step:
@@ -111,24 +118,23 @@ def follow_step(primary: Instance, target: Instance, *, by_position: bool = Fals
 
     It also disables the wait for acknowledgements. This can take up to a second, so it runs after the promotion.
     """
-    start = str(statements.dialect_of(primary).start_replica())
-    begin = place_step(primary, target).statements if by_position else ()
-    sent = (KILL_SESSIONS, *statements.swap_semi_sync(primary, target), *begin, start)
-    return Step(0, StepKind.REPOINT, primary.key, sent)
+    begin = place_step(primary, target).operations if by_position else ()
+    operations = (KillSessions(), *statements.swap_semi_sync(primary, target), *begin, StartReplica())
+    return step_on(primary, StepKind.REPOINT, operations)
 
 
 def place_step(primary: Instance, target: Instance) -> Step:
     """Return the step that sets the start position of an old primary without GTID to that of the new primary."""
     like = channel_from(target, primary.key)
     channel = ReplicationChannel(target.key, heartbeat_period=like.heartbeat_period if like is not None else None)
-    return Step(0, StepKind.REPOINT, primary.key, (statements.point(primary, channel, target.key, LATER),))
+    return step_on(primary, StepKind.REPOINT, (ChangeSource.of(channel, target.key, LATER),))
 
 
 def unstarted_step(primary: Instance, target: Instance, *, by_position: bool) -> Step | None:
     """Return the remaining step for an old primary whose replication is started by others; None if there is none."""
-    step = place_step(primary, target) if by_position else Step(0, StepKind.REPOINT, primary.key)
-    if statements.dialect_of(primary).mariadb:
-        return replace(step, statements=(*step.statements, UNLOCK_ALL))
+    step = place_step(primary, target) if by_position else step_on(primary, StepKind.REPOINT)
+    if dialect_of(primary).mariadb:
+        return replace(step, operations=(*step.operations, SetReadLock(False)))
     return step if by_position else None
 
 
@@ -142,11 +148,11 @@ def semi_sync_steps(
         stands_still: The old primary is a healthy replica that is not started, and gets a separate step.
     """
     swapped = statements.swap_semi_sync(primary, successor) if stands_still else ()
-    steps = [Step(0, StepKind.SEMI_SYNC, primary.key, swapped)] if swapped else []
+    steps = [step_on(primary, StepKind.SEMI_SYNC, swapped)] if swapped else []
     waits, ready = waits_for(primary), sum(bool(each.semi_sync.replica_enabled) for each in followers)
-    sent = how_to_protect(waits, successor, ready)
-    if sent:
-        steps.append(Step(0, StepKind.SEMI_SYNC, successor.key, sent))
+    operations = how_to_protect(waits, successor, ready)
+    if operations:
+        steps.append(step_on(successor, StepKind.SEMI_SYNC, operations))
     return steps
 
 
@@ -160,45 +166,49 @@ def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Ste
 
 def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:
     source = read_from(replica, failed)
-    sent, undo = statements.freeze(replica, source), statements.undo_freeze(replica, source)
-    return Step(0, StepKind.FREEZE, replica.key, sent, undo=undo, source=None if source == failed else source)
+    operations = statements.freeze(replica, source)
+    return step_on(replica, StepKind.FREEZE, operations, reversible=True, source=None if source == failed else source)
 
 
 def drain_step(first: Instance) -> Step:
-    return Step(0, StepKind.DRAIN, first.key, statements.drain(first), undo=statements.undo_drain(first))
+    step = step_on(first, StepKind.DRAIN, statements.drain(first), reversible=True)
+    if step.undo or all(channel.gtid_positioning for channel in first.channels):
+        return step
+    return replace(step, undo=(StartReplica(Threads.SQL),))  # The applier may be stopped to get its exact position.
 
 
 def await_step(target: Instance, primary: InstanceKey) -> Step:
     """Return the step that waits until a target has caught up; without GTID it may stop the applier."""
     undo = statements.apply_received(target, primary) if by_position(target, primary) else ()
-    return Step(0, StepKind.CATCH_UP, target.key, source=primary, undo=undo)
+    return step_on(target, StepKind.CATCH_UP, source=primary, undo=undo)
 
 
 def catch_up_step(successor: Instance, failed: InstanceKey, interim: InstanceKey) -> Step:
-    sent = statements.catch_up(successor, failed, interim)
-    undo = statements.undo_catch_up(successor, failed)
-    return Step(0, StepKind.CATCH_UP, successor.key, sent, source=interim, undo=undo)
+    operations = statements.catch_up(successor, failed, interim)
+    return step_on(successor, StepKind.CATCH_UP, operations, source=interim, reversible=failed in successor.sources)
 
 
 def with_events(promote: Step, chosen: Instance, failed: Instance, policy: PlanningPolicy) -> Step:
     """Return the promotion, with statements that enable the old primary's scheduled events if policy says so."""
     enabled = statements.enable_events(chosen, failed) if policy.move_events else ()
-    return replace(promote, statements=(*promote.statements, *enabled)) if enabled else promote
+    return replace(promote, operations=(*promote.operations, *enabled)) if enabled else promote
 
 
 def promote_step(chosen: Instance, failed: Instance, interim: InstanceKey | None = None) -> Step:
     """Return the step that promotes a replica; a co-primary keeps replicating from the other one."""
     if chosen.key not in failed.sources:
-        return Step(0, StepKind.PROMOTE, chosen.key, statements.promote(chosen), undo=statements.undo_promote(chosen))
+        return step_on(chosen, StepKind.PROMOTE, statements.promote(chosen), undo=statements.undo_promote(chosen))
     if interim is not None:
         channels = (each.from_source(interim) if each.source == failed.key else each for each in chosen.channels)
         chosen = replace(chosen, channels=tuple(channels))
-    return Step(0, StepKind.PROMOTE, chosen.key, statements.promote_pair(chosen, failed.key), source=failed.key)
+    writable = () if chosen.read_only is False and not chosen.super_read_only else (SetReadOnly(False),)
+    operations = (*writable, *statements.restore_pair(chosen, failed.key))
+    return step_on(chosen, StepKind.PROMOTE, operations, source=failed.key)
 
 
 def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, successor: InstanceKey) -> Step:
-    sent = statements.repoint(replica, failed, source)
-    return Step(0, StepKind.REPOINT, replica.key, sent, source=None if source == successor else source)
+    operations = statements.repoint(replica, failed, source)
+    return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 
 def end_downtime_steps(successor: Instance) -> tuple[Step, ...]:
@@ -213,18 +223,22 @@ def lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPo
     for replica in sorted(lost, key=lambda each: each.key):
         yield Step(0, StepKind.DOWNTIME, replica.key)
         if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:
-            told = kept(replica, failed)
-            sent = statements.stop_receiving(replica, failed) if told else statements.detach(replica, failed)
-            yield Step(0, StepKind.DETACH, replica.key, sent, outcome=told)
+            outcome = kept(replica, failed)
+            operations = statements.stop_receiving(replica, failed) if outcome else statements.detach(replica, failed)
+            yield step_on(replica, StepKind.DETACH, operations, outcome=outcome)
 
 
 def restore_steps(taken: Sequence[Step]) -> tuple[Step, ...]:
     """Return the steps that undo the changes of others, the latest change of a server first; one step per server."""
-    undo: dict[InstanceKey, dict[str, None]] = {}
+    by_server: dict[InstanceKey, list[Step]] = {}
     for step in reversed(taken):
         if step.instance is not None and step.undo and step.state is not StepState.SKIPPED:
-            undo.setdefault(step.instance, {}).update(dict.fromkeys(step.undo))
-    return tuple(Step(0, StepKind.RESTORE, key, tuple(sent)) for key, sent in sorted(undo.items()))
+            by_server.setdefault(step.instance, []).append(step)
+    restores = []
+    for key, steps in sorted(by_server.items()):
+        undos = dict.fromkeys(step.undo for step in steps)  # A repeated step is undone once.
+        restores.append(Step(0, StepKind.RESTORE, key, tuple(chain(*undos)), dialect=steps[0].dialect))
+    return tuple(restores)
 
 
 def promotion_steps(situation: Situation, promotion_choice: PromotionChoice) -> tuple[Step, ...]:

@@ -46,7 +46,6 @@ from services.recovery.core.plan.steps import (
     waits_for,
 )
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.statements import make_read_only
 from services.recovery.core.workflows.former_primary import fenced_set
 from services.recovery.core.workflows.promotion import PromotionWorkflow
 from services.recovery.core.workflows.workflow import FENCERS_HOLD, Actions, StepLog
@@ -354,7 +353,7 @@ class FailoverWorkflow(PromotionWorkflow):
     def _pass_over(self, promote: Step, error: str) -> Step:
         """Return a promotion of unknown outcome with the statements that make that server read-only when it returns."""
         assert promote.instance is not None
-        remaining = make_read_only(self._log.reading(promote.instance))
+        remaining = fence_step(self._log.reading(promote.instance)).statements
         told = f"{error}; another replica is chosen, and this one is made read-only when it responds again"
         return self._log.set(replace(promote, state=StepState.UNKNOWN, error=told, remaining_statements=remaining))
 

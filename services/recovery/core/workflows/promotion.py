@@ -23,10 +23,11 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core import statements
-from services.recovery.core.commands import Command, PublishResult, StepResult
+from services.recovery.core.commands import Command, PromoteResult, PublishResult, StepResult
 from services.recovery.core.model.plan import FailoverPlan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.operations import EnableEvent, SetSemiSync, undo_of
 from services.recovery.core.plan.steps import (
     end_downtime_steps,
     follow_step,
@@ -48,10 +49,8 @@ from services.shared.topology.key import InstanceKey
 def _acknowledges(follower: Instance, recovery: Recovery) -> bool:
     """Return whether a replica acknowledges: it did before, or it is an old primary that was configured to."""
     made = recovery.last_step(StepKind.REPOINT, follower.key)
-    sent = made.statements if made is not None and made.state is StepState.DONE else ()
-    return bool(follower.semi_sync.replica_enabled) or any(
-        sql.endswith(("_replica_enabled = ON", "_slave_enabled = ON")) for sql in sent
-    )
+    sent = made.operations_of(SetSemiSync) if made is not None and made.state is StepState.DONE else ()
+    return bool(follower.semi_sync.replica_enabled) or any(switch.replica for switch in sent)
 
 
 class PromotionWorkflow(Workflow):
@@ -59,6 +58,7 @@ class PromotionWorkflow(Workflow):
 
     def __init__(self, log: StepLog, policy: PlanningPolicy) -> None:
         super().__init__(log, policy)
+        self._events_left = False
         self._new_primary: Instance | None = None
         """State of the new primary after its promotion; None = promoted by another leader, or not promoted yet."""
 
@@ -135,6 +135,7 @@ class PromotionWorkflow(Workflow):
         """Record a replica that was not re-pointed as lost; keep the new primary's state after its promotion."""
         if step.kind is StepKind.PROMOTE:
             self._new_primary = result.reading
+            self._events_left = isinstance(result, PromoteResult) and result.events_left
         if step.kind is StepKind.REPOINT and step.state is not StepState.DONE and step.instance is not None:
             if self._log.to_be_tried_again(step):
                 return
@@ -235,11 +236,11 @@ class PromotionWorkflow(Workflow):
         successor = self._new_primary or self._log.reading(recovery.successor)
         is_primary = successor.read_only is False  # Otherwise it was read before its promotion.
         sent = statements.remove_channels(successor) if is_primary and promote.source is None else ()
-        if statements.EVENTS_LATER in promote.outcome:
-            sent += tuple(filter(statements.is_event, promote.statements))
+        if self._events_left:
+            sent += promote.operations_of(EnableEvent)
         before = recovery.last_step(StepKind.DETACH, successor.key)
         if sent and (before is None or self._log.to_be_tried_again(before)):
-            yield Step(0, StepKind.DETACH, successor.key, sent)
+            yield step_on(successor, StepKind.DETACH, sent)
 
     def _protected(self, promote: Step) -> Step:
         """Return the promotion, changed to wait for acknowledgements first if policy allows no loss.
@@ -252,9 +253,9 @@ class PromotionWorkflow(Workflow):
             successor, failed = (self._log.reading(key) for key in keys)
             promote = with_events(promote, successor, failed, self._policy)
         lossless = self._policy.loss_rule is LossRule.LOSSLESS
-        sent = tuple(sql for step in self._protection() for sql in step.statements) if lossless else ()
-        off = tuple(sql.removesuffix("ON") + "OFF" for sql in sent if sql.endswith("_enabled = ON"))
-        return replace(promote, statements=(*sent, *promote.statements), undo=(*off, *promote.undo))
+        sent = tuple(switch for step in self._protection() for switch in step.operations) if lossless else ()
+        off = undo_of(sent, self._successor())
+        return replace(promote, operations=(*sent, *promote.operations), undo=(*off, *promote.undo))
 
     def _not_needed(self) -> tuple[Step, ...]:
         """Return a step that records why the new primary does not wait for acknowledgements, if it does not."""
@@ -270,7 +271,7 @@ class PromotionWorkflow(Workflow):
         if successor is None or self._tried(StepKind.SEMI_SYNC, successor):
             return ()
         sent = how_to_protect(waits, self._log.reading(successor), self._ready(successor))
-        return (Step(0, StepKind.SEMI_SYNC, successor, sent),) if sent else ()
+        return (step_on(self._log.reading(successor), StepKind.SEMI_SYNC, sent),) if sent else ()
 
     def _ready(self, successor: InstanceKey) -> int:
         keys = [key for key in self._log.followers() if self._log.recovery.source_after(key) == successor]
@@ -287,7 +288,7 @@ class PromotionWorkflow(Workflow):
         old, new = (self._log.reading(key) for key in (recovery.failed, recovery.successor))
         swapped = statements.swap_semi_sync(old, new)
         if swapped and not self._tried(StepKind.SEMI_SYNC, old.key):
-            yield Step(0, StepKind.SEMI_SYNC, old.key, swapped)
+            yield step_on(old, StepKind.SEMI_SYNC, swapped)
         lost = old.key in recovery.lost_replicas
         unstarted = unstarted_step(old, new, by_position=recovery.landmark is not None)
         if unstarted is not None and not lost and not self._tried(StepKind.REPOINT, old.key):

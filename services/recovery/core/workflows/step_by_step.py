@@ -315,8 +315,7 @@ class ChangeWorkflow(Workflow):
     @property
     def _makes_writable(self) -> bool:
         change = self._log.recovery.change
-        sent = (sql for step in change.steps for sql in step.statements) if change is not None else ()
-        return any(sql.endswith((" read_only = OFF", " read_only = 0")) for sql in sent)
+        return change is not None and any(step.enables_writes for step in change.steps)
 
     def take(self, command: Command, step: Step, result: StepResult) -> None:
         """Record all statements as remaining if the server could not be reached."""

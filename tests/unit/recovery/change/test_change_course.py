@@ -3,43 +3,29 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
 
 import pytest
-from primacy.recovery.v1.change_pb2 import TopologyChange
+from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
 from services.recovery.core.commands import Command, StepResult
-from services.recovery.core.model.change import ChangeAction, ChangeKind, ChangePlan, ChangeStep
+from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.operations import SetReadOnly, SkipEventGroup, StartReplica, StopReplica
 from services.recovery.core.workflows.machine import RecoveryMachine
 from services.recovery.core.workflows.workflow import Actions
 from services.recovery.messages.convert import change_to_proto, recovery_from_proto, recovery_to_proto
-from services.shared.mysql.dialect import Dialect
-from services.shared.topology.server import Flavor
-from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica, snapshot
+from tests.support.recovery.topologies import CLUSTER, NOW, key, primary, replica, snapshot
 
 SNAPSHOT = snapshot(primary())
 
 
-def step(number: int, lane: int = 1, *, undo: bool = True, repeatable: bool = True) -> ChangeStep:
-    """Return a step that does `do N` and is undone by `undo N`, at its own server."""
-    return ChangeStep(
-        key(f"s{number}"),
-        ChangeAction.RUN,
-        (f"do {number}",),
-        (f"undo {number}",) if undo else (),
-        channel="x",
-        source=key("q"),
-        expected=P,
-        timeout=timedelta(seconds=3),
-        not_repeatable=not repeatable,
-        position_of=key("b"),
-        own_log=True,
-        why="for a test",
-        number=number,
-        lane=lane,
-    )
+def step(number: int, lane: int = 1, *, undo: bool = True, repeatable: bool = True) -> Step:
+    """Return a step on its own server; `Servers` records it as `do N`, and its undo as `undo N`."""
+    start = StartReplica() if repeatable else SkipEventGroup()
+    back = (StopReplica(),) if undo else ()
+    return Step(number, StepKind.CHANGE, key(f"s{number}"), (start,), undo=back, purpose="for a test", lane=lane)
 
 
 @dataclass
@@ -60,17 +46,16 @@ class Servers:
     sent: list[str] = field(default_factory=list)
 
     def carry_out(self, command: Command) -> StepResult:
-        planned, number = command.change, command.step.number
-        here = planned.number
+        here, number = command.step.planned, command.step.number
         if command.step.kind is StepKind.UNDO:
             if here in self.cannot_undo:
-                return StepResult(number, StepState.FAILED, error="no", remaining=planned.undo)
-            self.sent += planned.undo
+                return StepResult(number, StepState.FAILED, error="no", remaining=(f"undo {here}",))
+            self.sent.append(f"undo {here}")
             self.holding.discard(here)
             return StepResult(number, StepState.DONE, "it is as it was")
         if here in self.refuses:
             return StepResult(number, StepState.FAILED, error="not reached", dead=True)
-        self.sent += planned.statements
+        self.sent.append(f"do {here}")
         self.holding.add(here)
         if self.silent.get(here, 0):
             self.silent[here] -= 1
@@ -80,7 +65,7 @@ class Servers:
         return StepResult(number, StepState.DONE, "done")
 
 
-def recovery_of(*steps: ChangeStep) -> Recovery:
+def recovery_of(*steps: Step) -> Recovery:
     plan = ChangePlan(ChangeKind.RELOCATE, CLUSTER, key("a"), key("b"), steps)
     return Recovery("id", RecoveryKind.TOPOLOGY_CHANGE, CLUSTER, key("a"), started_by="ada", change=plan)
 
@@ -131,10 +116,9 @@ def test_lanes_are_carried_through_side_by_side() -> None:
     assert servers.sent == ["do 1", "do 3", "do 2"]
 
 
-@pytest.mark.parametrize("flavor", Flavor)
 @pytest.mark.parametrize("writable", [True, False])
-def test_next_leader_makes_no_second_server_writable(writable: bool, flavor: Flavor) -> None:
-    opened = replace(step(1), statements=(str(Dialect.for_server(flavor, (10, 11)).set_read_only(False)),))
+def test_next_leader_makes_no_second_server_writable(writable: bool) -> None:
+    opened = replace(step(1), operations=(SetReadOnly(False),))
     machine, other = RecoveryMachine(recovery_of(opened)), replica("other", read_only=not writable)
     machine.start(SNAPSHOT, NOW)
     resumed = RecoveryMachine(machine.recovery)
@@ -174,8 +158,8 @@ def test_what_cannot_be_undone_says_what_remains() -> None:
     servers = Servers(fails=frozenset({2}), cannot_undo=frozenset({1}))
     done = carried(recovery_of(step(1), step(2)), servers)
     assert state_of(done) == "FAILED"
-    outcome = change_to_proto(done).steps[0].outcome
-    assert (outcome.state, list(outcome.remaining_statements)) == (outcome.STATE_NOT_UNDONE, ["undo 1"])
+    outcome = change_to_proto(done).steps[0]
+    assert (outcome.state, list(outcome.remaining_statements)) == (outcome.STATE_FAILED, ["undo 1"])
     assert "statements that remain" in done.error
 
 
@@ -231,23 +215,19 @@ def test_cancelled_change_begins_nothing_further_and_is_undone() -> None:
 
 def test_record_keeps_the_plan_and_tells_every_fate() -> None:
     done = carried(recovery_of(step(1), step(2), step(3, lane=2)), Servers(fails=frozenset({2})))
-    message = recovery_to_proto(done)
+    message = recovery_to_proto(done, with_steps=False)
     kept = recovery_from_proto(message, tuple(done.steps), ())
     assert kept.change == done.change
     told = change_to_proto(done)
     assert told.change_id == "id"
-    fates = [each.outcome.state for each in told.steps]
-    assert fates == [
-        told.steps[0].outcome.STATE_UNDONE,
-        told.steps[0].outcome.STATE_UNDONE,
-        told.steps[0].outcome.STATE_DONE,
-    ]
+    assert [step.kind == recovery_pb2.STEP_KIND_UNDO for step in told.steps] == [True, True, False]
+    assert {step.state for step in told.steps} == {recovery_pb2.Step.STATE_DONE}
     assert told.state == told.STATE_PARTLY
 
 
 def test_step_handed_over_unbegun_is_begun_by_the_next_leader() -> None:
     recovery = recovery_of(step(1))
-    handed = Step(1, StepKind.CHANGE, key("s1"), ("do 1",), StepState.SKIPPED, planned=1)
+    handed = Step(1, StepKind.CHANGE, key("s1"), (StartReplica(),), StepState.SKIPPED, planned=1)
     servers = Servers()
     machine = RecoveryMachine(replace(recovery, steps=(handed,)))
     actions = machine.resume(SNAPSHOT, NOW)

@@ -4,7 +4,7 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-from primacy.recovery.v1.change_pb2 import TopologyChange
+from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.finding import Finding, PublishedPrimary, ReplacedPrimary

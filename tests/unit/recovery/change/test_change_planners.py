@@ -11,6 +11,7 @@ import pytest
 from services.recovery.core.change.change_context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
+from services.recovery.core.operations import ExpectSource
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync
@@ -140,12 +141,12 @@ STATEMENTS = [
     ),
     pytest.param(
         planned(K.SET_READ_ONLY, of="p"),
-        ["SET SESSION lock_wait_timeout = 3", "SET GLOBAL super_read_only = ON"],
+        ["SET GLOBAL super_read_only = ON"],
         id="read-only",
     ),
     pytest.param(
         planned(K.SET_READ_ONLY, replace(ALIVE, read_only=True), running(), of="p", read_only=False),
-        ["SET SESSION lock_wait_timeout = 3", "SET GLOBAL read_only = OFF"],
+        ["SET GLOBAL read_only = OFF"],
         id="writable",
     ),
     pytest.param(
@@ -338,7 +339,7 @@ def test_second_direction_of_a_pair_has_the_settings_of_the_first() -> None:
         " SOURCE_HEARTBEAT_PERIOD = 1.000, SOURCE_SSL = 0, SOURCE_CONNECT_RETRY = 7, GET_SOURCE_PUBLIC_KEY = 1"
         " FOR CHANNEL ''"
     )
-    assert step.undo[-1] == "RESET REPLICA ALL FOR CHANNEL ''"
+    assert step.undo_statements[-1] == "RESET REPLICA ALL FOR CHANNEL ''"
 
 
 def test_step_that_expects_a_source_names_the_one_it_leads_to() -> None:
@@ -346,7 +347,7 @@ def test_step_that_expects_a_source_names_the_one_it_leads_to() -> None:
     plans = [planned(K.DETACH, running()), planned(K.REATTACH, stopped(source=key("//p"))),
              planned(K.DISABLE_GTID, running()), planned(K.REPOINT, running())]  # fmt: skip
     for plan in plans:
-        assert [(step.expected is None, step.source is None) for step in plan.steps] == [(False, False)]
+        assert [(not step.operations_of(ExpectSource), step.source is None) for step in plan.steps] == [(False, False)]
 
 
 def test_every_kind_of_change_has_a_planner() -> None:

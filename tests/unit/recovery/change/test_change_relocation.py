@@ -9,6 +9,14 @@ import pytest
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
+from services.recovery.core.model.step import Step
+from services.recovery.core.operations import (
+    ChangeSource,
+    ExpectSource,
+    PositionOf,
+    WaitForPosition,
+    WaitForTransactions,
+)
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import GroupMember, GroupMemberRole, GroupState
@@ -43,6 +51,16 @@ def planned(*instances: Instance, kind: ChangeKind = ChangeKind.RELOCATE, of: st
 ALIVE = primary(reading=READ)
 
 
+def host_of(step: Step) -> str:
+    assert step.instance is not None
+    return step.instance.host
+
+
+def positions_of(step: Step) -> list[PositionOf | None]:
+    """Return where a re-point reads its position, and where its undo does."""
+    return [change.position_of for change in (*step.operations, *step.undo) if isinstance(change, ChangeSource)]
+
+
 def test_replica_moves_below_its_sibling_with_what_undoes_it() -> None:
     plan = planned(ALIVE, running("a"), running("b"))
     (step,) = plan.steps
@@ -52,24 +70,24 @@ def test_replica_moves_below_its_sibling_with_what_undoes_it() -> None:
         " SOURCE_HEARTBEAT_PERIOD = 1.000 FOR CHANNEL ''",
         "START REPLICA",
     )
-    assert step.undo == (
+    assert step.undo_statements == (
         "STOP REPLICA",
         "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'p', SOURCE_PORT = 3306, SOURCE_AUTO_POSITION = 1,"
         " SOURCE_HEARTBEAT_PERIOD = 1.000 FOR CHANNEL ''",
         "START REPLICA",
     )
-    assert (step.source, step.expected, plan.target) == (key("b"), P, key("b"))
+    assert (step.source, step.operations_of(ExpectSource)[0].source, plan.target) == (key("b"), P, key("b"))
 
 
 def test_replica_of_mariadb_stands_still_until_its_new_source_has_what_it_has() -> None:
     facts: dict[str, Any] = {"io_state": ThreadState.ON, "heartbeat_period": PERIOD}
     plan = planned(mariadb_primary(reading=READ), mariadb_replica("a", 100, **facts), mariadb_replica("b", 90, **facts))
-    assert [(step.instance.host, step.statements[:1]) for step in plan.steps] == [
+    assert [(host_of(step), step.statements[:1]) for step in plan.steps] == [
         ("a", ("STOP ALL SLAVES",)),
         ("b", ()),
         ("a", ("STOP ALL SLAVES",)),
     ]
-    assert plan.steps[1].source == key("a")
+    assert plan.steps[1].operations_of(WaitForTransactions)[0].of == key("a")
 
 
 REFUSED = [
@@ -140,7 +158,7 @@ def test_move_that_must_not_be_is_refused_by_name(instances: list[Instance], ref
 
 def test_replica_without_gtid_moves_below_its_sibling_where_both_stand_still_at_one_place() -> None:
     plan = planned(ALIVE, running("a", gtid_positioning=False), running("b", gtid_positioning=False))
-    assert [(step.instance.host, step.statements) for step in plan.steps] == [
+    assert [(host_of(step), step.statements) for step in plan.steps] == [
         ("b", ("STOP REPLICA",)),
         ("a", ()),
         ("a", ("STOP REPLICA",)),
@@ -158,16 +176,16 @@ def test_replica_without_gtid_moves_below_its_sibling_where_both_stand_still_at_
         ("b", ("START REPLICA",)),
     ]
     move = plan.steps[4]
-    assert (move.position_of, move.own_log, move.undo_own_log) == (key("b"), True, False)
+    assert positions_of(move) == [PositionOf(key("b"), own_log=True), PositionOf(key("b"))]
 
 
 def test_replica_without_gtid_moves_up_from_where_its_source_stands() -> None:
     lower = running("a", source=key("b"), gtid_positioning=False)
     plan = planned(ALIVE, lower, running("b", gtid_positioning=False), kind=ChangeKind.MOVE_UP)
-    assert [step.instance.host for step in plan.steps] == ["b", "a", "a", "b"]
+    assert [host_of(step) for step in plan.steps] == ["b", "a", "a", "b"]
     wait, move = plan.steps[1:3]
-    assert (wait.position_of, wait.own_log) == (key("b"), True)
-    assert (move.source, move.position_of, move.own_log, move.undo_own_log) == (P, key("b"), False, True)
+    assert wait.operations_of(WaitForPosition)[0].position_of == PositionOf(key("b"), own_log=True)
+    assert (move.source, positions_of(move)) == (P, [PositionOf(key("b")), PositionOf(key("b"), own_log=True)])
 
 
 def test_replica_that_is_ahead_of_its_new_source_is_not_errant() -> None:
@@ -179,7 +197,7 @@ def test_replica_that_is_ahead_of_its_new_source_is_not_errant() -> None:
 def test_all_replicas_move_but_those_that_cannot() -> None:
     instances = [running("a"), running("b"), running("c", gtid_positioning=False), running("d", reading=UNREADABLE)]
     plan = planned(ALIVE, *instances, kind=ChangeKind.RELOCATE_REPLICAS, of="p", target="b")
-    assert [(step.lane, step.instance.host) for step in plan.steps] == [(1, "a")]
+    assert [(step.lane, host_of(step)) for step in plan.steps] == [(1, "a")]
     assert [(left.instance.host, left.refusal) for left in plan.left_out] == [
         ("c", ChangeRefusal.NO_GTID),
         ("d", ChangeRefusal.UNREACHABLE),
@@ -192,7 +210,7 @@ def test_all_replicas_move_but_those_that_cannot() -> None:
 
 def test_replicas_of_a_dead_source_move_as_well() -> None:
     plan = planned(primary(), running("a"), running("b"), kind=ChangeKind.RELOCATE_REPLICAS, of="p", target="b")
-    assert [step.instance.host for step in plan.steps] == ["a"]
+    assert [host_of(step) for step in plan.steps] == ["a"]
 
 
 LAST_COPY = [
@@ -214,7 +232,7 @@ def test_relay_log_with_the_last_copy_of_a_transaction_is_not_deleted(kind: Chan
 
 def test_siblings_are_taken_each_in_a_lane_of_its_own() -> None:
     plan = planned(ALIVE, running("a"), running("b"), running("c"), kind=ChangeKind.TAKE_SIBLINGS)
-    assert [(step.lane, step.instance.host, step.source) for step in plan.steps] == [
+    assert [(step.lane, host_of(step), step.source) for step in plan.steps] == [
         (1, "b", key("a")),
         (2, "c", key("a")),
     ]
@@ -236,7 +254,7 @@ def test_moves_by_place_find_their_target() -> None:
 def test_stopped_replica_is_moved_and_started_and_that_is_said() -> None:
     stopped = running("a", io_state=ThreadState.OFF, sql_state=ThreadState.OFF)
     plan = planned(ALIVE, stopped, running("b"))
-    assert plan.steps[0].undo[-1].startswith("CHANGE"), "undone it would stand still again"
+    assert plan.steps[0].undo_statements[-1].startswith("CHANGE"), "undone it would stand still again"
     assert "will be started" in plan.notes[0]
 
 
@@ -244,5 +262,5 @@ def test_one_of_several_channels_is_moved_alone() -> None:
     channel = running("a").channels[0]
     two = running("a", channels=(replace(channel, name="x"), replace(channel, name="y", source=key("q"))))
     plan = planned(ALIVE, two, running("b"), channel="x")
-    assert plan.steps[0].channel == "x"
+    assert plan.steps[0].operations_of(ExpectSource)[0].channel == "x"
     assert all("FOR CHANNEL 'x'" in statement for statement in plan.steps[0].statements)

@@ -1,0 +1,594 @@
+"""Operations: every change of a server as a value, with its SQL, its effect and its undo. Pure.
+
+Plans, the journal and the executor exchange operations. SQL is rendered from them for servers and for people, and is
+never read back. No operation contains a secret: its SQL has a mask, which the executor fills in.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import ClassVar, Final, Self
+
+import msgspec
+
+from services.shared.mysql.change_source import LATER, ChannelConfig, change_channel, change_source, position_options
+from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
+from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, lock_out
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from services.shared.topology.value import altered
+
+DEFAULT_DIALECT: Final = Dialect(Flavor.MYSQL, (8, 4, 0))
+
+
+def dialect_of(instance: Instance) -> Dialect:
+    """Return the dialect of an instance; that of MySQL 8.4 if it was never read."""
+    flavor = instance.flavor or DEFAULT_DIALECT.flavor
+    try:
+        return Dialect.for_server(flavor, instance.version)
+    except ValueError:
+        return Dialect(flavor, DEFAULT_DIALECT.version)
+
+
+class Operation(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """One change of one server, or a wait. The journal stores it under the name of its class."""
+
+    repeatable: ClassVar[bool] = True
+    """Whether it may be sent again if its outcome is unknown."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        """Return its statements, or raise `ValueError` if a name cannot be quoted."""
+        return ()
+
+    def apply(self, instance: Instance) -> Instance:
+        """Return a server as it is afterwards, as far as an `Instance` shows the effect."""
+        return instance
+
+    def undo(self, before: Instance) -> Operations:
+        """Return the operations that restore the state before it; none if that is unnecessary or impossible."""
+        return ()
+
+    @property
+    def enables_writes(self) -> bool:
+        return False
+
+    @property
+    def discards_relay_log(self) -> bool:
+        """Whether transactions that the server has received and not applied are deleted."""
+        return False
+
+
+Operations = tuple[Operation, ...]
+
+
+def sql_of(operations: Iterable[Operation], dialect: Dialect) -> tuple[str, ...]:
+    return tuple(statement for operation in operations for statement in operation.sql(dialect))
+
+
+def apply_all(operations: Iterable[Operation], instance: Instance) -> Instance:
+    for operation in operations:
+        instance = operation.apply(instance)
+    return instance
+
+
+def undo_of(operations: Iterable[Operation], before: Instance) -> Operations:
+    """Return the operations that undo a sequence, its last change first."""
+    undo: Operations = ()
+    for operation in operations:
+        undo, before = (*operation.undo(before), *undo), operation.apply(before)
+    return undo
+
+
+class SetReadOnly(Operation, frozen=True):
+    """Refuses or accepts writes. Refusing waits for running statements and commits.
+
+    Attributes:
+        administrators: Whether their writes are refused too. None: on MySQL, but not on MariaDB, where only newer
+            releases support it.
+    """
+
+    read_only: bool
+    administrators: bool | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        if self.read_only and dialect.mariadb and self.administrators:
+            return (f"SET GLOBAL read_only = {BINDS_ADMINISTRATORS}",)
+        if self.read_only and not dialect.mariadb and self.administrators is False:
+            return "SET GLOBAL read_only = ON", "SET GLOBAL super_read_only = OFF"
+        return (str(dialect.set_read_only(self.read_only)),)
+
+    def apply(self, instance: Instance) -> Instance:
+        if instance.flavor is Flavor.MARIADB:
+            complete: bool | None = (self.read_only and self.administrators) or None
+        else:
+            complete = self.read_only and self.administrators is not False
+        return altered(instance, read_only=self.read_only, super_read_only=complete)
+
+    def undo(self, before: Instance) -> Operations:
+        if before.read_only is None or self.apply(before) == before:
+            return ()
+        return (SetReadOnly(True, before.super_read_only) if before.read_only else SetReadOnly(False),)
+
+    @property
+    def enables_writes(self) -> bool:
+        return not self.read_only
+
+
+class RefuseAllWrites(SetReadOnly, frozen=True):
+    """MariaDB: kills the sessions of applications and binds all new ones, in one statement; see `lock_out`."""
+
+    read_only: bool = True
+    replicates: bool = False
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (lock_out(*super().sql(dialect), replicates=self.replicates),)
+
+
+class SetOfflineMode(Operation, frozen=True):
+    """MySQL: disconnects and refuses all clients except administrators. Waits for no lock."""
+
+    offline: bool
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL offline_mode = {_value(self.offline)}",)
+
+    def undo(self, before: Instance) -> Operations:
+        return (SetOfflineMode(False),) if self.offline else ()
+
+
+class AllowWriteTransactions(Operation, frozen=True):
+    """Lets new sessions start transactions that write; `read_only` still applies."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL {dialect.transaction_read_only_variable} = OFF",)
+
+
+class SetReadLock(Operation, frozen=True):
+    """Takes or releases the global read lock, which blocks all writes while the executor's session exists."""
+
+    held: bool
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return ("FLUSH TABLES WITH READ LOCK" if self.held else "UNLOCK TABLES",)
+
+
+class PersistReadOnly(Operation, frozen=True):
+    """MySQL: keeps a server read-only after its next start, whatever its configuration file says, or ends that."""
+
+    persist: bool
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        # PERSIST_ONLY needs more privileges.
+        return ("SET PERSIST super_read_only = ON" if self.persist else "RESET PERSIST IF EXISTS super_read_only",)
+
+
+class SetSemiSync(Operation, frozen=True):
+    """Changes semi-synchronous replication; None = unchanged.
+
+    Attributes:
+        source: Commits wait for replicas. Switching it off acknowledges every waiting commit to its client.
+        replica: The server acknowledges, from the next start of its IO thread.
+        replica_count: Number of replicas that a commit waits for; MariaDB always waits for one.
+    """
+
+    source: bool | None = None
+    replica: bool | None = None
+    replica_count: int | None = None
+    timeout: timedelta | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return self.sql_for_plugin(dialect, *dialect.semi_sync_words)
+
+    def sql_for_plugin(self, dialect: Dialect, source: str, replica: str) -> tuple[str, ...]:
+        """Return the statements for a version of the plugin that has these names for the two sides."""
+        values = {
+            f"{source}_wait_for_{replica}_count": None if dialect.mariadb else self.replica_count,
+            f"{source}_timeout": None if self.timeout is None else self.timeout // timedelta(milliseconds=1),
+            f"{source}_enabled": self.source,
+            f"{replica}_enabled": self.replica,
+        }
+        given = ((name, value) for name, value in values.items() if value is not None)
+        return tuple(f"SET GLOBAL rpl_semi_sync_{name} = {_value(value)}" for name, value in given)
+
+    def apply(self, instance: Instance) -> Instance:
+        values = {
+            "source_enabled": self.source,
+            "replica_enabled": self.replica,
+            "wait_for_replica_count": self.replica_count,
+            "timeout": self.timeout,
+        }
+        given = {name: value for name, value in values.items() if value is not None}
+        return altered(instance, semi_sync=altered(instance.semi_sync, **given))
+
+    def undo(self, before: Instance) -> Operations:
+        source = None if self.source in (None, before.semi_sync.source_enabled) else not self.source
+        replica = None if self.replica in (None, before.semi_sync.replica_enabled) else not self.replica
+        return () if source is None and replica is None else (SetSemiSync(source, replica),)
+
+
+def _value(value: int) -> str:
+    return "ON" if value is True else "OFF" if value is False else str(value)
+
+
+class ReleaseCommits(Operation, frozen=True):
+    """Logs an event that changes nothing; its acknowledgement also covers all commits that wait.
+
+    A replica that starts to acknowledge has already received those commits, and with GTID never acknowledges them.
+    """
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return ("FLUSH QUERY CACHE" if dialect.mariadb else "FLUSH OPTIMIZER_COSTS",)
+
+
+class Threads(enum.Flag):
+    """The replication threads of a channel."""
+
+    IO = 1
+    SQL = 2
+    BOTH = IO | SQL
+
+
+class StopReplica(Operation, frozen=True):
+    """Stops threads of one channel, or of all (None)."""
+
+    threads: Threads = Threads.BOTH
+    channel: str | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        single = {Threads.IO: dialect.stop_io_thread, Threads.SQL: dialect.stop_sql_thread}
+        return (str(single.get(self.threads, dialect.stop_replica)(self.channel)),)
+
+    def apply(self, instance: Instance) -> Instance:
+        return _with_threads(instance, self.channel, self.threads, ThreadState.OFF)
+
+    def undo(self, before: Instance) -> Operations:
+        return _switch_back(StartReplica, self, before)
+
+
+class StartReplica(Operation, frozen=True):
+    """Starts threads of one channel, or of all (None)."""
+
+    threads: Threads = Threads.BOTH
+    channel: str | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        single = {Threads.IO: dialect.start_io_thread, Threads.SQL: dialect.start_sql_thread}
+        return (str(single.get(self.threads, dialect.start_replica)(self.channel)),)
+
+    def apply(self, instance: Instance) -> Instance:
+        return _with_threads(instance, self.channel, self.threads, ThreadState.ON)
+
+    def undo(self, before: Instance) -> Operations:
+        return _switch_back(StopReplica, self, before)
+
+
+def _with_threads(instance: Instance, name: str | None, threads: Threads, state: ThreadState) -> Instance:
+    fields = {Threads.IO: "io_state", Threads.SQL: "sql_state"}
+    return _with_channel(instance, name, **{fields[thread]: state for thread in threads})
+
+
+def _with_channel(instance: Instance, name: str | None, **fields: object) -> Instance:
+    channels = (
+        altered(channel, **fields) if name in (None, channel.name) else channel for channel in instance.channels
+    )
+    return altered(instance, channels=tuple(channels))
+
+
+def _switch_back(
+    opposite: Callable[[Threads, str | None], Operation], switch: StopReplica | StartReplica, before: Instance
+) -> Operations:
+    """Return the opposite operation for exactly those threads that a start or a stop changes."""
+    return tuple(
+        opposite(changed, old.name if len(before.channels) > 1 else switch.channel)
+        for old, new in zip(before.channels, switch.apply(before).channels, strict=True)
+        if (changed := _running(old) ^ _running(new))
+    )
+
+
+def _running(channel: ReplicationChannel) -> Threads:
+    states = {Threads.IO: channel.io_state, Threads.SQL: channel.sql_state}
+    return Threads(sum(thread.value for thread, state in states.items() if state is not ThreadState.OFF))
+
+
+def channel_named(instance: Instance, name: str | None) -> ReplicationChannel | None:
+    """Return a channel by its name; without a name, the only one."""
+    if name is None:
+        return instance.channels[0] if len(instance.channels) == 1 else None
+    return next((channel for channel in instance.channels if channel.name == name), None)
+
+
+@dataclass(frozen=True, slots=True)
+class PositionOf:
+    """A position that is read when it is needed: the end of a server's own log, or its place in that of its source."""
+
+    instance: InstanceKey
+    own_log: bool = False
+
+
+class StartReplicaUntil(StartReplica, frozen=True, kw_only=True):
+    """Starts the only channel; its applier stops at a position in the log of its source."""
+
+    position_of: PositionOf
+    position: BinlogPosition = LATER
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (str(dialect.start_replica_until(*position_options(dialect, self.position))),)
+
+    def at(self, position: BinlogPosition) -> Self:
+        return altered(self, position=position)
+
+
+class ChangeSource(Operation, frozen=True):
+    """Sets the source of a stopped channel, or creates the channel.
+
+    Attributes:
+        config: An empty password stands for that of the replication account.
+        position_of: Where to read a position that is not known yet (`LATER`); None: the channel's applied position.
+    """
+
+    config: ChannelConfig
+    position_of: PositionOf | None = None
+
+    def __post_init__(self) -> None:
+        assert not self.config.password, "operations are written to the journal"
+
+    @classmethod
+    def of(
+        cls,
+        channel: ReplicationChannel,
+        source: InstanceKey,
+        position: BinlogPosition | PositionOf | None = None,
+        sql_delay: timedelta | None = None,
+        *,
+        keep_position: bool = False,
+    ) -> Self:
+        """Return the re-point of a channel, by GTID unless a position is given or kept; its other options stay."""
+        config = ChannelConfig(
+            channel.endpoint if source == channel.source else source,
+            name=channel.name,
+            position=LATER if isinstance(position, PositionOf) else position,
+            keep_position=keep_position,
+            heartbeat_period=channel.heartbeat_period,
+            sql_delay=sql_delay,
+            using_gtid="current_pos" if channel.using_gtid.lower() == "current_pos" else "slave_pos",
+        )
+        return cls(config, position if isinstance(position, PositionOf) else None)
+
+    @property
+    def needs_position(self) -> bool:
+        return self.config.position == LATER
+
+    def at(self, position: BinlogPosition) -> Self:
+        return altered(self, config=replace(self.config, position=position))
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (str(change_source(dialect, self.config)),)
+
+    def apply(self, instance: Instance) -> Instance:
+        config, off = self.config, ThreadState.OFF
+        old = channel_named(instance, config.name)
+        new = old or ReplicationChannel(config.source, config.name, io_state=off, sql_state=off)
+        if config.source != new.endpoint:
+            new = altered(new.from_source(config.source), source_uuid="")
+        if not config.keep_position:
+            new = altered(new, gtid_positioning=config.position is None, executed_position=config.position)
+        delay = new.sql_delay if config.sql_delay is None else config.sql_delay
+        new = altered(new, sql_delay=delay, received_gtid_set="", read_position=new.executed_position)
+        channels = {channel.name: channel for channel in (*instance.channels, new)}
+        return altered(instance, channels=tuple(channels.values()), channels_left_over=False)
+
+    def undo(self, before: Instance) -> Operations:
+        channel = channel_named(before, self.config.name)
+        if channel is None:
+            return (ResetReplica(self.config.name),)
+        position: BinlogPosition | PositionOf | None = None if channel.gtid_positioning else LATER
+        if self.position_of is not None:
+            # The stopped server between the two sources has the same state at a position in each of the two logs.
+            position = replace(self.position_of, own_log=not self.position_of.own_log)
+        delay = None if self.config.sql_delay is None else channel.sql_delay
+        return (self.of(channel, channel.source, position, delay, keep_position=self.config.keep_position),)
+
+    @property
+    def discards_relay_log(self) -> bool:
+        return True
+
+
+class SetDelay(Operation, frozen=True):
+    """Changes the delay of a stopped applier.
+
+    Attributes:
+        receiving: The IO thread runs meanwhile, which preserves the relay log. MariaDB does not allow that.
+        heartbeat_period: The channel's, which MariaDB would reset.
+    """
+
+    channel: str
+    delay: timedelta
+    receiving: bool = True
+    heartbeat_period: timedelta | None = None
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        options = [f"{dialect.source_word}_DELAY = {int(self.delay.total_seconds())}"]
+        if dialect.mariadb and self.heartbeat_period is not None:
+            options.append(f"MASTER_HEARTBEAT_PERIOD = {self.heartbeat_period.total_seconds():.3f}")
+        return (change_channel(dialect, self.channel, *options),)
+
+    def apply(self, instance: Instance) -> Instance:
+        return _with_channel(instance, self.channel, sql_delay=self.delay)
+
+    def undo(self, before: Instance) -> Operations:
+        channel = channel_named(before, self.channel)
+        return () if channel is None else (altered(self, delay=channel.sql_delay),)
+
+    @property
+    def discards_relay_log(self) -> bool:
+        return not self.receiving
+
+
+class RequestPublicKey(Operation, frozen=True):
+    """Lets a channel without TLS request the key of its source, which `caching_sha2_password` needs for a new login."""
+
+    channel: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (change_channel(dialect, self.channel, f"GET_{dialect.source_word}_PUBLIC_KEY = 1"),)
+
+
+class ResetReplica(Operation, frozen=True):
+    """Removes a stopped channel with its account and its settings."""
+
+    channel: str = ""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (str(dialect.reset_replica_all(self.channel)),)
+
+    def apply(self, instance: Instance) -> Instance:
+        return altered(instance, channels=tuple(other for other in instance.channels if other.name != self.channel))
+
+    @property
+    def discards_relay_log(self) -> bool:
+        return True
+
+
+class SkipEventGroup(Operation, frozen=True):
+    """Makes a stopped applier without GTID skip its next transaction."""
+
+    repeatable: ClassVar[bool] = False
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL {dialect.skip_counter_variable} = 1",)
+
+
+MAX_INJECTED: Final = 200
+"""Maximum number of empty transactions in one step; beyond that, a clone is less work and gives equal data."""
+
+
+class InjectEmpty(Operation, frozen=True):
+    """MySQL: commits an empty transaction with the GTID of another server."""
+
+    gtid: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return f"SET gtid_next = {literal(self.gtid)}", "BEGIN", "COMMIT", "SET gtid_next = 'AUTOMATIC'"
+
+    def apply(self, instance: Instance) -> Instance:
+        executed = MysqlGtidSet.parse(instance.executed_gtid_set) | MysqlGtidSet.parse(self.gtid)
+        return altered(instance, executed_gtid_set=str(executed))
+
+
+class EnableEvent(Operation, frozen=True):
+    """Enables a scheduled event. Without its definer (`user@host`), it would run as primacy's account."""
+
+    database: str
+    name: str
+    definer: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        event = f"{identifier(self.database)}.{identifier(self.name)}"
+        return (f"ALTER DEFINER = {account(self.definer)} EVENT {event} ENABLE",)
+
+
+class KillSessions(Operation, frozen=True):
+    """Kills the sessions of applications. The statements depend on the sessions, so its SQL is a description."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return ("KILL each application session",)
+
+
+class Kill(Operation, frozen=True):
+    """Kills one session, or only its statement."""
+
+    repeatable: ClassVar[bool] = False
+    connection_id: int
+    whole_session: bool = True
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"{'KILL' if self.whole_session else 'KILL QUERY'} {self.connection_id:d}",)
+
+
+class PurgeBinaryLogs(Operation, frozen=True):
+    """Deletes the binary logs before one."""
+
+    oldest_kept: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"PURGE BINARY LOGS TO {literal(self.oldest_kept)}",)
+
+
+class Clone(Operation, frozen=True):
+    """MySQL: replaces all data with that of a donor, and restarts the server. The executor fills in the account."""
+
+    donor: InstanceKey
+    user: str = "<account>"
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        donor = f"{literal(self.user)}@{literal(self.donor.host)}:{self.donor.port}"
+        allow = f"SET GLOBAL clone_valid_donor_list = {literal(str(self.donor))}"
+        return allow, f"CLONE INSTANCE FROM {donor} IDENTIFIED BY {MASK}"
+
+    @property
+    def discards_relay_log(self) -> bool:
+        return True
+
+
+class ExpectSource(Operation, frozen=True):
+    """Fails its step unless a channel has the source that the plan saw, or already the new source of the step."""
+
+    channel: str
+    source: InstanceKey
+
+
+class Wait(Operation, frozen=True, kw_only=True):
+    """Waits for a state of a channel (None: the only one), and fails its step at the timeout."""
+
+    channel: str | None = None
+    timeout: timedelta = timedelta(seconds=10)
+
+    @property
+    def goal(self) -> str:
+        """The state, as the words after "until it"."""
+        raise NotImplementedError
+
+
+class WaitForReplication(Wait, frozen=True):
+    """Waits until both threads run."""
+
+    source: InstanceKey
+
+    @property
+    def goal(self) -> str:
+        return f"replicates from {self.source}"
+
+
+class WaitForApplier(Wait, frozen=True):
+    """Waits until all received transactions are applied."""
+
+    @property
+    def goal(self) -> str:
+        return "has applied its relay log"
+
+
+class WaitForTransactions(Wait, frozen=True):
+    """Waits for the GTID set that another server has executed when the wait begins."""
+
+    of: InstanceKey
+
+    @property
+    def goal(self) -> str:
+        return f"has caught up with {self.of}"
+
+
+class WaitForPosition(Wait, frozen=True):
+    """Waits until the applier has reached a position, or with `exact`, has stopped there."""
+
+    position_of: PositionOf
+    exact: bool = False
+
+    @property
+    def goal(self) -> str:
+        return f"has {'stopped at' if self.exact else 'reached'} the position of {self.position_of.instance}"

@@ -1,0 +1,159 @@
+"""Makes a primary read-only without acknowledging a commit that its replicas may lack. Runs in a thread.
+
+On MySQL, `super_read_only` waits for commits that wait for a semi-synchronous acknowledgement, and those continue to
+wait even if their sessions are killed. Only switching semi-synchronous replication off ends them, which reports success
+to every client that is still connected. `offline_mode` does not keep privileged clients from reconnecting. So:
+
+1. `super_read_only = ON` is sent and stays pending. Every new write queues behind its lock request, and fails after it.
+2. A second session kills the sessions of applications. No client is then left with a write in progress.
+3. Only then does the second session switch the wait off. The commits end, and the pending statement completes.
+
+On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`.
+"""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core import statements
+from services.recovery.core.commands import FenceResult, StepResult
+from services.recovery.core.model.step import StepState
+from services.recovery.core.operations import Kill, KillSessions, Operation, SetOfflineMode, SetReadOnly, SetSemiSync
+from services.recovery.execute.queries import how_read_only, read_semi_sync, who_may_write
+from services.recovery.execute.steps import (
+    AnyWork,
+    StepFailed,
+    application_sessions,
+    end_application_sessions,
+    sessions,
+)
+from services.recovery.execute.waiting import polls
+from services.shared.mysql.errors import StatementFailed
+from services.shared.topology.server import Flavor
+
+_GRACE: Final = timedelta(milliseconds=100)
+"""How long a fence lets running statements end by themselves."""
+_LONGEST_PENDING: Final = timedelta(seconds=2.5)
+"""How long `super_read_only` may stay pending after that; a fence has 5 s in all."""
+_LOCK_TIMEOUT: Final = timedelta(seconds=10)
+"""Much longer: the lock request must not expire while commits are acknowledged without replicas."""
+_QUEUED: Final = "Waiting for global read lock"
+_PENDING: Final = (_QUEUED, "Waiting for commit lock")
+_UNCOMMITTED: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_modified > 0"
+_LOCKED: Final = "SHOW GLOBAL VARIABLES LIKE 'offline_mode'"
+_BINLOG_CACHES: Final = "SHOW GLOBAL STATUS LIKE 'Binlog%cache_use'"
+_CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
+
+
+def fence(work: AnyWork) -> StepResult:
+    """Make a former primary read-only, kill application sessions, and read the server."""
+    # Not the operations of the step: the flavor of a server that was never read is known only now.
+    operations, killed = statements.make_read_only(work.instance), 0
+    if SetOfflineMode(False) not in operations and _is_locked(work):
+        operations += (SetOfflineMode(False),)
+    try:
+        for index, operation in enumerate(operations):
+            with work.attempt(*operations[index:]):
+                killed += _send(work, operation)
+    except StepFailed as failed:
+        remaining = work.sql(*failed.remaining)
+        return FenceResult(work.number, StepState.FAILED, error=failed.error, remaining=remaining, refused=True)
+    state, wrote = work.read(), _wrote_since_start(work)
+    outcome, writers = f"read-only; application sessions closed: {killed}", None
+    if state.flavor is Flavor.MARIADB:  # One statement killed them, and does not return their number.
+        writers = who_may_write(work.session)
+        outcome = f"{how_read_only(writers)}; application sessions were closed"
+    return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(writers))
+
+
+def _send(work: AnyWork, operation: Operation) -> int:
+    """Send an operation of a fence; return the number of sessions that were killed for it."""
+    if isinstance(operation, KillSessions):
+        return end_application_sessions(work)
+    if isinstance(operation, SetReadOnly) and not work.session.dialect.mariadb:
+        return force_read_only(work, _GRACE)
+    work.send(operation, work.limits.semi_sync if isinstance(operation, SetSemiSync) else work.limits.fence_statement)
+    return 0
+
+
+def force_read_only(work: AnyWork, grace: timedelta) -> int:
+    """Make a MySQL server read-only; return how many sessions were killed because it still waited after `grace`.
+
+    Raises:
+        StatementFailed: It is still writable, and its commits wait for replicas as before.
+        LeaseLost, MysqlError: See `FencedSession.change`.
+    """
+    work.limit_lock_waits(grace + _LOCK_TIMEOUT)
+    work.session.take(work.guard)
+    (statement,), killed = work.sql(SetReadOnly(True)), 0
+    with ThreadPoolExecutor(1, thread_name_prefix="read_only") as pool:
+        bound = grace + work.limits.fence_statement
+        pending = pool.submit(work.session.change, statement, work.guard, bound, grace + _LOCK_TIMEOUT)
+        if not _ends(pending, grace.total_seconds()):
+            try:
+                with work.session.companion(work.settings.connection) as companion:
+                    killed = _end_writes(replace(work, session=companion), pending, work.session.connection_id)
+            finally:
+                if not pending.done():
+                    work.session.abort()
+        pending.result()
+    return killed
+
+
+def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
+    """End the writes that a pending `super_read_only` waits for, or else cancel it; return the number of kills."""
+    deadline_s = time.monotonic() + _LONGEST_PENDING.total_seconds()
+    queues = any(pending.done() or _holds_back_writes(work, pending_id) for _ in polls(work.limits.fence_statement))
+    clients = {int(row["id"]) for row in application_sessions(work)}
+    killed = {client for client in clients if work.session.kill(client, work.guard)}
+    survivors = _writers_among(work, clients - killed)
+    waits = read_semi_sync(work.session, work.instance).semi_sync.source_enabled
+    releases = waits and queues and not survivors and not pending.done() and time.monotonic() < deadline_s
+    if releases:
+        work.send(SetSemiSync(source=False))
+    if _ends(pending, deadline_s - time.monotonic()) and pending.exception() is None:
+        return len(killed)
+    if releases:
+        work.send(SetSemiSync(source=True), work.limits.fence_statement)
+    if pending.done():
+        pending.result()
+    work.send(Kill(pending_id, whole_session=False), work.limits.fence_statement)
+    problem = "the statements of killed sessions have not ended yet"
+    if survivors:
+        problem = f"session {survivors[0]} may be writing: primacy's account needs SYSTEM_USER to end it"
+    raise StatementFailed(str(work.session.key), 0, problem)
+
+
+def _ends(pending: Future[None], timeout_s: float) -> bool:
+    return bool(wait([pending], max(timeout_s, 0)).done)
+
+
+def _holds_back_writes(work: AnyWork, pending_id: int) -> bool:
+    return any(row["id"] == pending_id and row["state"] in _PENDING for row in sessions(work))
+
+
+def _writers_among(work: AnyWork, connection_ids: set[int]) -> list[int]:
+    """Return those sessions that may be committing, or could commit despite a pending `super_read_only`."""
+    if not connection_ids:
+        return []
+    active = [row for row in sessions(work) if row["command"] != "Sleep" and row["state"] != _QUEUED]
+    return sorted(connection_ids & {int(row["id"]) for row in (*active, *work.session.query(_UNCOMMITTED)[0])})
+
+
+def _is_locked(work: AnyWork) -> bool:
+    """Return whether applications are locked out because a fence was started but not completed."""
+    return any(row["Value"] == "ON" for row in work.session.query(_LOCKED)[0])
+
+
+def _wrote_since_start(work: AnyWork) -> bool | None:
+    """Return whether the server has written transactions of its own since its start; None = not reported.
+
+    Every transaction of a client uses one of two caches before it is written, and both are counted.
+    """
+    counted = work.session.query(_BINLOG_CACHES)[0]
+    counts = [int(row["Value"]) for row in counted if row["Variable_name"].lower() in _CACHE_COUNTERS]
+    return any(counts) if len(counts) == len(_CACHE_COUNTERS) else None
