@@ -118,7 +118,8 @@ simulate: SECONDS ?= 8
 simulate: setup ## Simulate whole Raft groups: make simulate SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]
 	@$(PYTHON) -m tests.simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
 
-mutants: setup ## Break each rule of consensus once and see who notices
+mutants: setup ## Break each clause of recovery's guards and each rule of consensus once; a test must fail
+	@$(PYTHON) -m tests.simulation.guard_mutants
 	@$(PYTHON) -m tests.simulation.mutants
 
 chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUTES=5 [SEED=1], or until KILLS=500

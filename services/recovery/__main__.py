@@ -20,8 +20,9 @@ from services.recovery.core.hooks import NO_HOOKS, Hooks
 from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.notifications import Notification, Target, current_events, example, parse_targets
-from services.recovery.core.plan.planning import kind_if_dead, plan
+from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.dry_run import plan
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
@@ -266,7 +267,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             return current_events(recoveries, app.known_blocked, await alarms.current(), node_state.findings, utc_now())
 
         def plan_now(primary: InstanceKey) -> FailoverPlan:
-            situation = app.requests.situation(primary)
+            situation = app.node.situation(primary)
             return plan(replace(situation, kind=kind_if_dead(situation)))
 
         def take_note() -> None:

@@ -13,8 +13,8 @@ from services.recovery.core.gates.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.situation import Situation
+from services.recovery.core.procedures.dry_run import plan
 from services.recovery.node_state import ClusterCache, NodeState
 from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
@@ -101,6 +101,9 @@ class Blockers:
         if planned.refusal is PlanRefusal.NOT_ENABLED:
             unblocks = "enable it with `primacy policy set`, or recover by hand"
             return blocked_by(finding, Closed(BlockerKind.POLICY, planned.refusal_reason, unblocks))
+        if planned.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
+            unblocks = "decide which server is the primary, and make the others read-only"
+            return blocked_by(finding, Closed(BlockerKind.NOT_ACTIONABLE, planned.refusal_reason, unblocks))
         unblocks = "repair or add a replica, or change the policy; `primacy plan` shows why each replica is refused"
         return blocked_by(finding, Closed(BlockerKind.NO_PROMOTION_CANDIDATE, planned.refusal_reason, unblocks))
 

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from types import TracebackType
@@ -37,10 +39,12 @@ from services.recovery.core.gates.earlier_recoveries import (
 )
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step
-from services.recovery.core.plan.planning import plan
-from services.recovery.core.plan.returned_server import doubts, in_our_downtime
+from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
 from services.recovery.core.plan.situation import Situation
+from services.recovery.core.procedures.dry_run import plan
+from services.recovery.core.safety.no_avoidable_loss import why_abandons
 from services.recovery.new_recoveries import fence_of_former, rejoin, reopening
 from services.recovery.node import RecoveryNode
 from services.recovery.recoveries import Recoveries
@@ -58,7 +62,11 @@ _PLAN_AGAIN: Final = timedelta(seconds=5)
 class FormerPrimaries:
     """Starts recoveries of former and restarted primaries; call `look` after every change while this node may act."""
 
-    def __init__(self, node: RecoveryNode, recoveries: Recoveries) -> None:
+    def __init__(
+        self, node: RecoveryNode, recoveries: Recoveries, held_back: Callable[[PublishedPrimary], str]
+    ) -> None:
+        """Create the component; `held_back` returns the gate that blocks a failover of a primary, or nothing."""
+        self._held_back = held_back
         self._node = node
         self._state = node.state
         self._policies = node.policies
@@ -96,8 +104,8 @@ class FormerPrimaries:
         self._looked[primary.cluster_id] = now
         if writers:
             self._recoveries.start(primary.cluster_id, partial(self._fence_without_primary, primary, writers))
-        elif self._may_reopen(primary):
-            self._recoveries.start(primary.cluster_id, partial(self._reopen, primary))
+        elif recovery := self._after_restart(primary):
+            self._recoveries.start(primary.cluster_id, partial(self._run_if_as_started, recovery))
 
     async def _fence_without_primary(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Fence former primaries that started writable, although the current primary is not writable either."""
@@ -108,22 +116,27 @@ class FormerPrimaries:
             if not self._is_left_alone(primary, instance) and await self._node.executor.is_as_started(instance):
                 await self._fence(primary, instance)
 
-    def _may_reopen(self, primary: PublishedPrimary) -> bool:
-        """Return whether a read-only primary may be made writable, if it started read-only."""
-        topology = self._policies.topology()
-        instance = topology.instances[primary.endpoint]
-        if not self._policies.policy(primary.cluster_id).reopen_restarted_primary:
-            return False
-        if not instance.reading.last_check_valid or self._is_left_alone(primary, instance):
-            return False
-        records = tuple(self._state.records.values())
-        again_at = tried_again_at(records, instance.key, RecoveryKind.RESTARTED_PRIMARY)
-        return (again_at is None or utc_now() > again_at) and next(doubts(instance, topology), None) is None
+    def _after_restart(self, primary: PublishedPrimary) -> Recovery | None:
+        """Return the recovery of a read-only primary: it is reopened, or replaced if it has lost transactions."""
+        situation = self._node.situation(primary.endpoint, automatic=True)
+        instance, recovery = situation.primary, reopening(self._node, primary)
+        if not instance.reading.last_check_valid or self._is_left_alone(primary, instance) or why_role_moved(situation):
+            return None
+        if lost := why_abandons(situation, instance):
+            if self._held_back(primary):
+                return None
+            description = f"the primary has lost transactions in a restart: {lost}"
+            recovery = replace(
+                recovery, kind=RecoveryKind.DEAD_PRIMARY, orchestrator_code="DeadMaster", description=description
+            )
+        again_at = tried_again_at(tuple(self._state.records.values()), instance.key, recovery.kind)
+        is_due = again_at is None or utc_now() > again_at
+        return recovery if is_due and plan(replace(situation, kind=recovery.kind)).chosen else None
 
-    async def _reopen(self, primary: PublishedPrimary) -> None:
-        instance = self._state.snapshot.instances.get(primary.endpoint)
+    async def _run_if_as_started(self, recovery: Recovery) -> None:
+        instance = self._state.snapshot.instances.get(recovery.failed)
         if instance is not None and await self._node.executor.is_as_started(instance):
-            await self._recoveries.run(reopening(self._node, primary))
+            await self._recoveries.run(recovery)
 
     def lock_out(self, primary: PublishedPrimary, instance: Instance) -> tuple[Step, LeaseGuard] | None:
         """Return the planned lock-out for a former primary that came back, or None if it must not or cannot be sent.

@@ -9,6 +9,7 @@ from datetime import timedelta
 
 from services.recovery.audit import Audit
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.plan.situation import Situation
 from services.recovery.node_state import NodeState
 from services.recovery.policy import Policies
 from services.recovery.ports import (
@@ -17,7 +18,9 @@ from services.recovery.ports import (
     RecoveryLease,
     SideEffectHandlers,
 )
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import NoLeader, NotLeader
+from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
@@ -73,6 +76,12 @@ class RecoveryNode:
         """The fencing token while this node may act."""
         guard = self.lease.guard() if self.may_act else None
         return None if guard is None else guard.token
+
+    def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
+        """Return the input of a plan for a server, from what this node knows."""
+        situation = Situation(self.policies.topology(), failed, utc_now(), automatic=automatic)
+        policy = self.policies.planning(situation.cluster_id, automatic=automatic)
+        return replace(situation, policy=policy, former_primaries=self.state.former_primaries(situation.cluster_id))
 
     async def publish(
         self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str = ""

@@ -17,6 +17,7 @@ from services.recovery.core.gates.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
@@ -192,6 +193,14 @@ class NodeState:
         found = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
         return tuple(map(self.records.__getitem__, found))
 
+    def former_primaries(self, cluster_id: str) -> frozenset[InstanceKey] | None:
+        """Return the servers of a cluster that were replaced or passed over; None: the directory does not have it."""
+        published = self.primaries.get(cluster_id)
+        if published is None:
+            return None
+        replaced = (self.snapshot.known_as(former.endpoint) for former in published.former)
+        return frozenset((*replaced, *(key for cluster, key in self.passed_over if cluster == cluster_id)))
+
     def lasting_alias(self, cluster_id: str, alias: str) -> str:
         """Return the alias of a cluster for records and the directory.
 
@@ -274,10 +283,16 @@ class RecoveryQueries:
         cluster_id = self._node_state.cluster_of(wanted.cluster)
         records = sorted(self._node_state.records.values(), key=_age, reverse=True)
         found = (each.recovery for each in records if cluster_id in ("", each.recovery.cluster_id))
-        return [each for each in found if wanted.has(each)]
+        return [self._corrected(recovery) for recovery in found if wanted.has(recovery)]
 
     def recovery(self, recovery_id: str) -> Recovery:
-        return self._record(recovery_id).recovery
+        return self._corrected(self._record(recovery_id).recovery)
+
+    def _corrected(self, recovery: Recovery) -> Recovery:
+        if not (recovery.kind.begins_with_freeze and recovery.epoch):
+            return recovery
+        records = sorted(self._node_state.records_about(recovery.cluster_id, recovery.failed), key=_age)
+        return with_actual_loss(recovery, [record.recovery for record in records])
 
     async def arrived(self, recovery_id: str) -> None:
         """Wait up to a second until a recovery is known here: clients query a new one at once, on any node."""

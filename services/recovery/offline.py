@@ -12,7 +12,7 @@ these defaults:
 - no instance has a reading: all respond, except the failed one;
 - `log_bin` and `log_replica_updates`: on, as in the servers;
 - flavor, version and binary log format: those of most other instances;
-- replication threads run, unless they have an error; an instance without a source is writable;
+- replication threads run, unless they have an error; an instance is writable if it has no source;
 - a channel without `gtid_positioning` uses what its other fields show: `using_gtid`, else file and offset if it has a
   position, else GTID.
 
@@ -37,9 +37,10 @@ from primacy.consensus.v1 import registry_pb2
 
 from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.planning import kind_if_dead, plan
+from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.situation import Situation
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.dry_run import plan
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.registry.policy import LossRule, invalid_fields, values_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -85,7 +86,7 @@ def with_omitted(
             reading=instance.reading if told or instance.key == failed else answers,
             log_bin=instance.log_bin is not False,
             log_replica_updates=instance.log_replica_updates is not False,
-            read_only=instance.read_only if instance.channels else bool(instance.read_only),
+            read_only=bool(instance.channels) if instance.read_only is None else instance.read_only,
             channels=tuple(
                 _complete(each, partial(file.channel_says, instance.key, each.name)) for each in instance.channels
             ),

@@ -22,10 +22,8 @@ from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
+from services.recovery.core.procedures.machine import Actions, RecoveryMachine, SideEffects
 from services.recovery.core.trace import trace_ids
-from services.recovery.core.workflows.machine import RecoveryMachine
-from services.recovery.core.workflows.side_effects import SideEffects
-from services.recovery.core.workflows.workflow import Actions
 from services.recovery.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.recovery.runner import RecoveryRunner
@@ -292,7 +290,13 @@ class Recoveries:
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
         policy = self._node.policies.planning(recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC)
         side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.terms)
-        machine = RecoveryMachine(recovery, self._node.drain_timeout, policy, side_effects)
+        machine = RecoveryMachine(
+            recovery,
+            self._node.drain_timeout,
+            policy,
+            side_effects,
+            self._node.state.former_primaries(recovery.cluster_id),
+        )
         return RecoveryRunner(self._node, machine, guard)
 
     def side_effects(self, cluster_id: str, failed: InstanceKey, terms: Terms | None = None) -> SideEffects:

@@ -31,9 +31,9 @@ from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.planning import kind_if_dead, plan
+from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.situation import Situation, dead_between, descendants_below
-from services.recovery.core.workflows.side_effects import accompanied
+from services.recovery.core.procedures.dry_run import plan
 from services.recovery.current_readings import members_around
 from services.recovery.new_recoveries import recovery_of_finding, rejoin, requested_change, requested_recovery
 from services.recovery.node import RecoveryNode
@@ -110,7 +110,7 @@ class Requests:
             start_replication=terms.start_replication,
             catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
         )
-        return self._accompanied(plan(situation), terms)
+        return self._dry_run(situation, terms)
 
     async def start_rejoin(self, instance: InstanceKey, request_id: str, requested_by: str) -> Recovery:
         """Make a server that came back a replica of the current primary; return the recovery as registered."""
@@ -141,7 +141,9 @@ class Requests:
         told = [each for each in self._state.records.values() if each.recovery.failed == situation.failed]
         newest = max((each for each in told if each.recovery.extra), key=lambda each: each.log_index, default=None)
         extra = newest.recovery.extra if newest is not None else None
-        return plan(replace(situation, kind=RecoveryKind.REJOIN, snapshot=snapshot, target=present, extra=extra))
+        return self._dry_run(
+            replace(situation, kind=RecoveryKind.REJOIN, snapshot=snapshot, target=present, extra=extra)
+        )
 
     def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
         """Return the primary of a cluster, given its ID, its alias or a member."""
@@ -180,7 +182,7 @@ class Requests:
         record = self._state.open_record(finding.cluster_id)
         if record is not None:
             raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
-        planned = plan(replace(self.situation(failed), kind=finding.recovery))
+        planned = plan(replace(self._node.situation(failed), kind=finding.recovery))
         if planned.chosen is None:
             reasons = {str(each.instance): each.reason for each in planned.candidates}
             raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
@@ -201,11 +203,6 @@ class Requests:
         held_by = f"{Scope.of(held)} is in maintenance by {author(held.written)}"
         return f"{held_by}, so it is not analysed; {end_of_maintenance(held)}"
 
-    def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
-        snapshot = self._policies.topology()
-        situation = Situation(snapshot, failed, utc_now())
-        return replace(situation, policy=self._policies.planning(situation.cluster_id, automatic=automatic))
-
     async def plan(
         self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None
     ) -> FailoverPlan:
@@ -217,8 +214,8 @@ class Requests:
         target = self._known_as(target)
         situation = replace(await self._refresh(self._instance(failed)), target=target, any_target=True)
         if kind is RecoveryKind.REJOIN:
-            return self._accompanied(await self._plan_rejoin(situation, target))
-        return self._accompanied(plan(replace(situation, kind=kind or kind_if_dead(situation))))
+            return await self._plan_rejoin(situation, target)
+        return self._dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
 
     def _instance(self, endpoint: InstanceKey) -> Instance:
         found = self._policies.topology().at(endpoint)
@@ -229,9 +226,9 @@ class Requests:
     def _known_as(self, endpoint: InstanceKey | None) -> InstanceKey | None:
         return None if endpoint is None else self._state.snapshot.known_as(endpoint)
 
-    def _accompanied(self, planned: FailoverPlan, terms: Terms | None = None) -> FailoverPlan:
-        side_effects = self._recoveries.side_effects(planned.cluster_id, planned.failed, terms)
-        return accompanied(self._policies.refused_in(planned), side_effects)
+    def _dry_run(self, situation: Situation, terms: Terms | None = None) -> FailoverPlan:
+        side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, terms)
+        return self._policies.refused_in(plan(situation, side_effects))
 
     async def _refresh(self, known: Instance) -> Situation:
         """Return the input of a plan for an instance, with all relevant servers read again."""
@@ -240,7 +237,7 @@ class Requests:
         primary = await self._node.executor.read(known)
         others = await asyncio.gather(*(self._node.executor.read(each) for each in _affected(snapshot, known)))
         primaries = (primary,) if primary.reading.last_check_valid else ()
-        return replace(self.situation(known.key), snapshot=snapshot.with_instances((*primaries, *others)))
+        return replace(self._node.situation(known.key), snapshot=snapshot.with_instances((*primaries, *others)))
 
     async def plan_change(self, request: ChangeRequest) -> ChangePlan:
         """Plan a topology change from new readings of the servers, without changing anything."""
@@ -249,7 +246,13 @@ class Requests:
         request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
         entry = self._state.primaries.get(instance.cluster_id)
         planning = self._policies.planning(instance.cluster_id, automatic=False)
-        context = ChangeContext(snapshot, request, entry.endpoint if entry is not None else None, policy=planning)
+        context = ChangeContext(
+            snapshot,
+            request,
+            entry.endpoint if entry is not None else None,
+            policy=planning,
+            former_primaries=self._state.former_primaries(instance.cluster_id),
+        )
         for group in affected(context):
             read = await asyncio.gather(*(self._node.executor.read(each, settings=True) for each in group))
             context = replace(context, snapshot=context.snapshot.with_instances(read))

@@ -20,6 +20,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from services.recovery.core.commands import (
     Command,
     FenceCommand,
+    GuardResult,
     HookCommand,
     PublishResult,
     StepResult,
@@ -28,10 +29,10 @@ from services.recovery.core.hooks import HookCall
 from services.recovery.core.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.workflows.machine import RecoveryMachine
-from services.recovery.core.workflows.workflow import Actions
+from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.procedures.machine import Actions, RecoveryMachine
 from services.recovery.current_readings import CurrentReadings
 from services.recovery.node import RecoveryNode
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
@@ -201,14 +202,13 @@ class RecoveryRunner:
         snapshot = self._newest.snapshot()
         read = await asyncio.gather(*(self._node.executor.read(each) for each in self._affected(snapshot)))
         log.info("recovery.resumed", extra=_facts(self._machine.recovery))
-        return self._machine.resume(snapshot.with_instances(read), self._now())
+        return self._machine.resume(snapshot, self._now(), read)
 
     def _affected(self, snapshot: TopologySnapshot) -> tuple[Instance, ...]:
         recovery = self._machine.recovery
         frozen = {each.instance for each in recovery.steps if each.kind in (StepKind.FREEZE, StepKind.PREFLIGHT)}
         found = {each.key: each for each in snapshot.direct_replicas(recovery.failed)}
-        if recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
-            frozen.add(recovery.failed)  # It may take writes again.
+        frozen |= {recovery.failed, recovery.successor}  # Either may take writes by now.
         return tuple({**found, **{key: each for key, each in snapshot.instances.items() if key in frozen}}.values())
 
     async def finish(self, actions: Actions) -> Record:
@@ -300,7 +300,7 @@ class RecoveryRunner:
             await asyncio.sleep(_WATCH_S)
 
     def _confirm_rollback(self) -> None:
-        if self._machine.turns_back and self._rollback is not None and not self._rollback.done():
+        if self.recovery.cancelled_by and self._rollback is not None and not self._rollback.done():
             self._rollback.set_result(self._machine.recovery)
 
     async def _hand_over(self, actions: Actions) -> NoReturn:
@@ -318,7 +318,13 @@ class RecoveryRunner:
         if self._guard.draining:
             await self._hand_over(actions)
         if actions.record and not actions.together:
+            # While no server is writable, the readings for the guards overlap with the commit.
+            enabling = (command.step for command in actions.commands if command.step.enables_writes)
+            reading = tasks.create_task(
+                self._read([server for step in enabling for server in self._machine.to_read(step)])
+            )
             await self._record(actions)
+            await reading
         for command in actions.commands:
             self._pending.begin(command)
             tasks.create_task(self._execute(command))
@@ -364,12 +370,30 @@ class RecoveryRunner:
             step, command.instance, recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC
         )
         if forbidden:
-            return StepResult(step.number, StepState.FAILED, error=f"not sent: {forbidden}", remaining=step.statements)
-        result = await self._node.executor.carry_out(command, guard)
+            return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
+        result = await self._objection(step) or await self._node.executor.carry_out(command, guard)
         if isinstance(command, FenceCommand) and command.hooks and result.state is not StepState.DONE:
             call_hook = self._node.side_effects.call
             return await fence_by_hooks(command.hooks, result, guard, call_hook)
         return result
+
+    async def _objection(self, step: Step) -> StepResult | None:
+        """Apply the guards to a step with new readings; return its result if it must not be executed."""
+        machine = self._machine
+        machine.observe((), self._newest.snapshot(), self._now())
+        await self._read(machine.to_read(step))
+        if machine.objection(step) is None:
+            return None
+        # Readings of different moments can contradict each other. Only an objection that survives new ones counts.
+        servers = machine.to_read(step, everything=True)
+        await self._read([server for server in servers if server.key == step.instance])
+        await self._read([server for server in servers if server.key != step.instance])
+        return machine.objection(step)
+
+    async def _read(self, servers: Sequence[Instance]) -> None:
+        if servers:
+            readings = await asyncio.gather(*map(self._node.executor.read, servers))
+            self._machine.observe(readings, self._newest.snapshot(), self._now())
 
     async def _unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
         """Return the result of a hook that the workflow waits for, or that a cancellation ended it."""

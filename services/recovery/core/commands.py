@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.hooks import HookCall
+from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Landmark, Recovery
 from services.recovery.core.model.step import Step, StepState
 from services.shared.topology.instance import Instance
@@ -55,11 +56,9 @@ class FreezeCommand(Command):
     """FREEZE: stop a replica from receiving.
 
     Attributes:
-        overdue: Once another replica has stopped, the failover waits only briefly for this one: see `overdue_replicas`.
         current: The instance is known to replicate from the failed server: see `is_current`.
     """
 
-    overdue: bool = False
     current: bool = False
 
 
@@ -132,6 +131,21 @@ class StepResult:
     reading: Instance | None = None
     dead: bool = False
     gone: bool = False
+
+    @property
+    def done(self) -> bool:
+        return self.state is StepState.DONE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GuardResult(StepResult):
+    """Result of a step that was not executed, because it would have broken an invariant, or policy forbids it."""
+
+    refusal: PlanRefusal
+
+    @classmethod
+    def of(cls, step: Step, refusal: PlanRefusal, objection: str) -> GuardResult:
+        return cls(step.number, StepState.FAILED, error=objection, refusal=refusal)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,6 +21,7 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.situation import instance_of
+from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
@@ -155,7 +156,7 @@ def locked_out_primaries(
 
     The server carried out the statement, but its answer came too late, or the leader was lost before it registered the
     fence. Applications are still connected there, and errant transactions are not recorded. A server that has restarted
-    since was not locked out: its configuration made it read-only.
+    since is read-only by its configuration; it is included if it has errant transactions to record.
     """
     for record in records:
         recovery = record.recovery
@@ -168,7 +169,10 @@ def locked_out_primaries(
             continue
         fenced = fenced_time(former.key, records)
         same_process = began and seen and uptime is not None and seen - uptime < began
-        if began is not None and same_process and (fenced is None or fenced < began):
+        if began is None or (fenced is not None and fenced >= began):
+            continue
+        primary = snapshot.at(present.endpoint)
+        if same_process or (primary is not None and primary.leads and extra_of(former, primary)):
             yield present, former
 
 

@@ -73,6 +73,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.PROMOTE: promote,
     StepKind.REPOINT: switchover.follow,
     StepKind.SEMI_SYNC: semi_sync,
+    StepKind.MAKE_READ_ONLY: change,
     StepKind.MAKE_WRITABLE: make_writable,
     StepKind.DETACH: detach,
     StepKind.ATTACH: attach,
@@ -102,10 +103,6 @@ _CROWD_LANE, _MOST_OF_CROWD = 64, 256
 """Usual and maximum number of threads for the replicas of primaries that have more replicas than `server_lane`: the
 maximum is more than discovery adds in one cluster. An attacker can add hundreds that respond slowly: they must not
 delay the others."""
-_OVERDUE_S, _SLOWER, _ROUND_TRIPS = 1.0, 5, 20
-"""How long a failover waits for an overdue replica after another one has stopped: at least a second, several times as
-long as that one needed, which grows with the load of this host, and long enough for a distant server, which a freeze
-asks about 15 times."""
 _SIDE_BUDGET: Final = timedelta(milliseconds=200)
 
 
@@ -121,7 +118,6 @@ class MysqlExecutor:
         self._copies = TaskThreads(_COPY_LANE, thread_name_prefix="copies")
         self._lanes = {StepKind.FENCE: self._fences, StepKind.CLONE: self._copies}
         self._slots: dict[InstanceKey, SessionSlot] = {}
-        self._overdue: dict[TimeLimit, tuple[InstanceKey, SessionSlot]] = {}
         self._standing = IdleSessions(settings.session)
         self._waiting: set[FencedSession] = set()
         self._fence_connection = replace(
@@ -230,23 +226,11 @@ class MysqlExecutor:
             return StepResult(command.step.number, StepState.FAILED, error=problem, remaining=command.step.statements)
         assert command.instance is not None
         lane = self._lanes.get(command.step.kind) or self._lane_of(command.instance.key)
-        limit, began_s = TimeLimit(self._longest(command)), loop.time()
-        if isinstance(command, FreezeCommand) and command.overdue:
-            self._overdue[limit] = command.source, self._slot(command.instance.key)
+        limit = TimeLimit(self._longest(command))
         try:
-            result = await loop.run_in_executor(lane, self._carry_out, command, guard, limit)
+            return await loop.run_in_executor(lane, self._carry_out, command, guard, limit)
         finally:
             limit.end()
-            overdue = self._overdue.pop(limit, None)
-        if isinstance(command, FreezeCommand) and overdue is None and result.state is StepState.DONE:
-            self._hurry(command.source, loop.time() - began_s)
-        return result
-
-    def _hurry(self, source: InstanceKey, took_s: float) -> None:
-        """Limit the time of overdue replicas, because another replica of the same source has stopped in this time."""
-        for limit, (overdue_from, slot) in self._overdue.items():
-            if overdue_from == source:
-                limit.shorten(max(_OVERDUE_S, _SLOWER * took_s, _ROUND_TRIPS * slot.distance_s))
 
     def _carry_out(self, command: Command, guard: LeaseGuard, limit: TimeLimit) -> StepResult:
         """Repeat a step until its result is known, or until the server can no longer be reached."""
@@ -390,6 +374,15 @@ class MysqlExecutor:
         return await asyncio.get_running_loop().run_in_executor(self._servers, ask)
 
     def _read(self, instance: Instance, limit: TimeLimit, settings: bool) -> Instance:
+        slot = self._slots.get(instance.key)
+        if slot is not None and not settings and not slot.lock.locked():
+            # The guards read while no server is writable, and a new connection takes several round trips.
+            with slot.use():
+                try:
+                    if slot.session is not None and slot.session.is_open:
+                        return read_server(slot.session, instance)
+                except MysqlError:
+                    slot.drop()
         session = self._settings.session(instance.key)
         limit.begin(session.abort)
         try:

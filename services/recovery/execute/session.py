@@ -137,11 +137,6 @@ class FencedSession:
         return self._connection.is_open
 
     @property
-    def distance_s(self) -> float:
-        """Seconds that the host needed to accept the connection; 0 until then."""
-        return self._connection.distance_s
-
-    @property
     def has_ended(self) -> bool:
         """Whether the server has closed the session while it was idle."""
         return self._connection.has_ended()
@@ -415,11 +410,6 @@ class SessionSlot(ExclusiveResource):
             self.session = session  # Set before it is open, so that a hanging connection attempt can be aborted.
             session.open()
         return session
-
-    @property
-    def distance_s(self) -> float:
-        """Seconds that the host needed to accept the connection; 0 = not known."""
-        return 0.0 if self.session is None else self.session.distance_s
 
     def abort(self, *, unless_changed: bool) -> None:
         """End the wait for the server, if there is one; thread-safe.

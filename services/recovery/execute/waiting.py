@@ -100,8 +100,6 @@ class TimeLimit:
         self.is_over = False
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.Handle | None = None
-        self._abort: Callable[[], None] | None = None
-        self._began_s = 0.0
         self._ended = False
 
     def begin(self, abort: Callable[[], None]) -> None:
@@ -111,22 +109,7 @@ class TimeLimit:
             abort: Ends the wait for the server; called again as long as the work goes on.
         """
         if self.seconds is not None:
-            self._loop.call_soon_threadsafe(self._begin, abort)
-
-    def _begin(self, abort: Callable[[], None]) -> None:
-        assert self.seconds is not None
-        self._abort, self._began_s = abort, self._loop.time()
-        self._run(self.seconds, abort)
-
-    def shorten(self, left_s: float) -> None:
-        """End the time after this long, unless it ends earlier."""
-        passed_s = self._loop.time() - self._began_s if self._abort is not None else 0.0
-        if self.seconds is None or self.is_over or passed_s + left_s >= self.seconds:
-            return
-        self.seconds = round(passed_s + left_s, 1)
-        if self._abort is not None and self._timer is not None:
-            self._timer.cancel()
-            self._run(left_s, self._abort)
+            self._loop.call_soon_threadsafe(self._run, self.seconds, abort)
 
     def _run(self, left_s: float, abort: Callable[[], None]) -> None:
         if not self._ended:

@@ -9,7 +9,6 @@ import select
 import socket
 import ssl
 import struct
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -160,8 +159,6 @@ class MysqlConnection:
         self.progress = 0
         """Grows with each complete response of `read_each`, and with each part of a long one."""
         self._heard_bytes = 0  # Since the last such part.
-        self.distance_s = 0.0
-        """Seconds that the host needed to accept the connection: about one round trip, however busy its server is."""
 
     @classmethod
     def connect(cls, key: InstanceKey, settings: ConnectionSettings) -> Self:
@@ -176,12 +173,11 @@ class MysqlConnection:
         Raises:
             ServerUnreachable, ServerTimeout, AccessDenied, ConnectionLost, StatementFailed: See their descriptions.
         """
-        limit, began_s = self._settings.connect_timeout.total_seconds(), time.monotonic()
+        limit = self._settings.connect_timeout.total_seconds()
         try:
             self._socket = socket.create_connection((self.key.host, self.key.port), limit)
         except OSError as error:
             raise os_error(error, str(self.key)) from None
-        self.distance_s = time.monotonic() - began_s
         with suppress(OSError):
             self.peer = str(self._socket.getpeername()[0])
         if self._aborted:

@@ -48,17 +48,17 @@ def _had(server: Instance) -> dict[tuple[int, int], int]:
     state = server.mariadb_gtid_state
     if state is None or server.log_replica_updates is False:
         return {}
-    return _newest_by_server(f"{state.binlog_state},{state.replica_position},{server.executed_gtid_set}")
+    return newest_by_server(f"{state.binlog_state},{state.replica_position},{server.executed_gtid_set}")
 
 
 def _extra_positions(former: Instance, present: Instance) -> MariadbGtidSet | None:
     state = present.mariadb_gtid_state
     if state is None:
         return None
-    known = _newest_by_server(f"{state.binlog_state},{state.replica_position},{present.executed_gtid_set}")
+    known = newest_by_server(f"{state.binlog_state},{state.replica_position},{present.executed_gtid_set}")
     alone = written_alone(former, [present])
     pieces = [alone] if alone else []
-    for (domain, server), last in _newest_by_server(former.executed_gtid_set).items():
+    for (domain, server), last in newest_by_server(former.executed_gtid_set).items():
         if alone and server == former.server_id:
             continue
         if (domain, server) not in known:
@@ -68,7 +68,8 @@ def _extra_positions(former: Instance, present: Instance) -> MariadbGtidSet | No
     return MariadbGtidSet.parse(",".join(pieces))
 
 
-def _newest_by_server(positions: str) -> dict[tuple[int, int], int]:
+def newest_by_server(positions: str) -> dict[tuple[int, int], int]:
+    """Return the highest sequence number in a list of MariaDB positions, by domain and server ID."""
     newest: dict[tuple[int, int], int] = {}
     for position in "".join(positions.split()).split(","):
         if position:

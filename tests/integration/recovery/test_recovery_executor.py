@@ -22,7 +22,7 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import SetOfflineMode
 from services.recovery.core.plan.steps import drain_step
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.execute.session import LOCK, FencedSession, end_statement
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import abbreviated

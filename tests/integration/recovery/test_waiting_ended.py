@@ -14,7 +14,7 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.runner import RecoveryRunner
 from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import RejoinExtra

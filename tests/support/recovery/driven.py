@@ -10,8 +10,7 @@ from datetime import timedelta
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.workflows.machine import RecoveryMachine
-from services.recovery.core.workflows.workflow import HOLDS, Actions
+from services.recovery.core.procedures.machine import HOLDS, Actions, RecoveryMachine
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import NOW
 
@@ -63,7 +62,12 @@ def drive(
             before(command)
             must_be_journaled = command.step.kind in HOLDS
             assert not must_be_journaled or (command.step.number, command.step.kind) in journal.intents
-            pending.append(fleet.carry_out(command))
+            machine.observe(
+                map(fleet.probe, machine.to_read(command.step, everything=command.step.enables_writes)),
+                fleet.snapshot(),
+                now,
+            )
+            pending.append(machine.objection(command.step) or fleet.carry_out(command))
         following = None
         while following is None:
             now += timedelta(milliseconds=5)

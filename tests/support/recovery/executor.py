@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import replace
 
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
@@ -15,7 +14,7 @@ from services.recovery.ports import LockOut
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.topologies import READ, RECOVERY, UNREADABLE
+from tests.support.recovery.topologies import RECOVERY
 
 
 class FakeExecutor:
@@ -80,9 +79,7 @@ class FakeExecutor:
 
     async def read(self, instance: Instance, *, settings: bool = False) -> Instance:
         """Return a server as it is."""
-        if instance.key in self.fleet.dead:
-            return replace(instance, reading=UNREADABLE)
-        return replace(self.fleet.read(instance), reading=READ)
+        return self.fleet.probe(instance)
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
         """Note at whom sessions stand open."""

@@ -25,7 +25,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
-from tests.support.recovery.topologies import snapshot
+from tests.support.recovery.topologies import READ, UNREADABLE, snapshot
 
 
 class FakeFleet:
@@ -90,7 +90,7 @@ class FakeFleet:
         match kind:
             case StepKind.FENCE:
                 self._change(key, read_only=True, super_read_only=True)
-                now = self.servers[key]
+                now = replace(self.servers[key], reading=READ)
                 return FenceResult(number, StepState.DONE, reading=now, wrote=key in self.wrote)
             case StepKind.PREFLIGHT:
                 has_account = key not in self.secret
@@ -121,6 +121,9 @@ class FakeFleet:
             case StepKind.MAKE_WRITABLE:
                 self._change(key, read_only=False, super_read_only=False)
                 return StepResult(number, StepState.DONE)
+            case StepKind.MAKE_READ_ONLY:
+                self._change(key, read_only=True, super_read_only=True)
+                return StepResult(number, StepState.DONE)
             case StepKind.LOCK_OUT:
                 return StepResult(number, StepState.DONE)
             case StepKind.RECONNECT:
@@ -142,6 +145,10 @@ class FakeFleet:
                 return self._repoint(command, key)
             case _:
                 return self._attach(command, key)
+
+    def probe(self, known: Instance) -> Instance:
+        """Return a server as the executor would read it now."""
+        return replace(known, reading=UNREADABLE) if known.key in self.dead else replace(self.read(known), reading=READ)
 
     def read(self, known: Instance) -> Instance:
         """Return a server as it is; what people say of it is not read from it."""

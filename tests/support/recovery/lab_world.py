@@ -20,7 +20,7 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import InterruptedStep, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -10,8 +11,8 @@ from typing import Any, Final
 from services.recovery.core.model.plan import FailoverPlan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.planning import plan
 from services.recovery.core.plan.situation import Situation
+from services.recovery.core.procedures.dry_run import plan
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -47,7 +48,7 @@ def gtids(last: int, *, of: int = 1) -> str:
 
 
 def primary(**changes: Any) -> Instance:
-    """Return the dead primary `p`, last seen with 100 transactions."""
+    """Return the crashed primary `p`, last seen with 100 transactions."""
     instance = Instance(
         key=P,
         server_uuid=uuid(1),
@@ -62,7 +63,7 @@ def primary(**changes: Any) -> Instance:
         gtid_mode="ON",
         executed_gtid_set=gtids(100),
         data_center="east",
-        reading=UNREADABLE,
+        reading=replace(UNREADABLE, error_number=errno.ECONNREFUSED),
         uptime=timedelta(hours=1),
     )
     return replace(instance, **changes)
@@ -166,4 +167,8 @@ def entry(made: FailoverPlan, name: str) -> PromotionCandidate:
 def hosts(made: FailoverPlan, kind: StepKind) -> list[str]:
     """Return where a plan has steps of a kind, in order, as `replica>source` if told whom to follow."""
     steps = [step for step in made.steps if step.kind is kind and step.instance is not None]
-    return [f"{s.instance.host}>{s.source.host}" if s.source else s.instance.host for s in steps if s.instance]
+    return [
+        f"{s.instance.host}>{s.source.host}" if s.source and s.source != made.chosen else s.instance.host
+        for s in steps
+        if s.instance
+    ]

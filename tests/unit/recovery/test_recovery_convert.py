@@ -24,7 +24,8 @@ from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.plan.failover import plan_failover
 from services.recovery.core.plan.situation import Situation
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures import dry_run
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.messages.convert import (
     finding_from_proto,
     record_from_proto,
@@ -87,7 +88,7 @@ def test_recovery_survives_the_journal_unchanged(refuse: bool) -> None:
 
 
 def test_every_state_of_a_step_has_a_phase_in_the_journal() -> None:
-    steps = plan_failover(Situation(snapshot(primary(), replica("a")), P, NOW)).steps
+    steps = dry_run.plan(Situation(snapshot(primary(), replica("a")), P, NOW)).steps
     for state in StepState:
         if state is not StepState.PLANNED:
             assert step_record_to_proto(replace(steps[0], state=state)).phase != 0

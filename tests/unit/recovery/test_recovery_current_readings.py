@@ -9,7 +9,7 @@ from datetime import timedelta
 from services.recovery.core.commands import FreezeCommand
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.current_readings import CurrentReadings
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading, Suspicion

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
-from services.recovery.core.plan.positions import FormerPrimaryHistory, classify_errant, is_same_classification
+from services.recovery.core.safety.loss import FormerPrimaryHistory, classify_errant, is_same_classification
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.server import MariadbGtidState
@@ -18,7 +19,7 @@ U = uuid(1)
 EXTRA = MysqlGtidSet.parse(f"{U}:96-105")
 FAILED_OVER = NOW - timedelta(minutes=10)
 SOON, LATE = FAILED_OVER + timedelta(seconds=5), NOW + timedelta(days=300)
-BOUND = AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER)
+BOUND = AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), LATE, FAILED_OVER, process_ended=True)
 SAME = FormerPrimaryHistory(NOW, timedelta(hours=5), wrote_since_start=True)
 """The process that was the primary: it hung and woke up."""
 
@@ -31,18 +32,19 @@ NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
 ALL = str(EXTRA)
 
 CASES = [
+    pytest.param(replace(BOUND, process_ended=False), anew(False), ("", ALL, ""), id="cut off, then shut down"),
     pytest.param(BOUND, anew(False), (NEVER, POSSIBLY, ""), id="started anew, wrote nothing"),
     pytest.param(BOUND, anew(True), ("", ALL, ""), id="started anew and took writes"),
     pytest.param(BOUND, anew(None), ("", POSSIBLY, NEVER), id="started anew, writes not known"),
     pytest.param(BOUND, SAME, (NEVER, POSSIBLY, ""), id="woke up and was fenced before its time-out"),
     pytest.param(
-        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER),
+        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER, process_ended=True),
         SAME,
         ("", ALL, ""),
         id="gave up waiting",
     ),
     pytest.param(
-        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER),
+        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER, process_ended=True),
         anew(False),
         ("", ALL, ""),
         id="may have given up waiting before it ended",

@@ -12,7 +12,7 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from services.recovery.core.hooks import HookCall, HookFacts, HookPoint, Hooks
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.workflows.workflow import FENCERS_HOLD
+from services.recovery.core.procedures.failover import FENCERS_HOLD
 from services.recovery.hooks.caller import event_to_proto
 from services.recovery.hooks.reading import read_hooks
 from services.shared.registry.items import Scope

@@ -55,7 +55,7 @@ def test_replicas_go_below_a_sibling_of_the_same_data_centre() -> None:
     assert hosts(made, StepKind.REPOINT) == ["r", "s"]
     assert made.lost_replicas == ()
     assert [step.kind for step in made.steps][-1] is StepKind.VERIFY
-    assert "SOURCE_HOST = 'x'" in made.steps[0].statements[1]
+    assert "SOURCE_HOST = 'x'" in made.steps[1].statements[1]
 
 
 SIBLINGS = [

@@ -8,7 +8,7 @@ import pytest
 
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
@@ -77,11 +77,15 @@ def test_what_an_operator_did_meanwhile_is_left_as_it_is(kind: RecoveryKind, com
     fleet.servers[key("b")] = promoted
     machine = RecoveryMachine(replace(journal.recovery, fencing_token=9))
     drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
-    assert journal.recovery.state is RecoveryState.FAILED
-    assert "b:3306 takes writes, and was promoted by others" in journal.recovery.error
-    assert (fleet.writable(), fleet.published, fleet.servers[key("b")]) == (["b"], [], promoted)
+    adopted = kind is RecoveryKind.DEAD_PRIMARY
+    assert journal.recovery.state.promoted is adopted
+    assert (fleet.writable(), fleet.published, fleet.servers[key("b")]) == (["b"], [key("b")] * adopted, promoted)
     assert {fleet.servers[key(name)].sources for name in "ac"} == {(key("b"),)}
-    assert P not in {each.instance for each in journal.recovery.steps[before:]}
+    assert not any(
+        step.enables_writes and step.state is StepState.DONE
+        for step in journal.recovery.steps[before:]
+        if step.instance != key("b")
+    )
 
 
 def test_primary_that_was_already_replaced_stays_replaced() -> None:

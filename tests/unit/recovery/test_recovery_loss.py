@@ -13,7 +13,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import StepState
 from services.recovery.core.plan.failover import plan_failover
 from services.recovery.core.plan.situation import Situation
-from services.recovery.core.workflows.former_primary import fenced_set, left_behind
+from services.recovery.core.safety.loss import actual_loss
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance
@@ -22,12 +22,14 @@ from tests.support.recovery.topologies import (
     ACKER,
     NOW,
     READ,
+    RECOVERY,
     SEMI_SYNC,
     UNREADABLE,
     P,
     gtids,
     mariadb_primary,
     mariadb_replica,
+    planned,
     primary,
     replica,
     snapshot,
@@ -35,9 +37,24 @@ from tests.support.recovery.topologies import (
 )
 
 
-def loss(failed: Instance, *replicas: Instance, fenced: str | None = None) -> Any:
-    read = None if fenced is None else MysqlGtidSet.parse(fenced)
-    return plan_failover(Situation(snapshot(failed, *replicas), P, NOW, fenced=read)).loss
+def loss(failed: Instance, *replicas: Instance, fenced: str | None = None) -> Loss:
+    fence = None
+    if fenced is not None:
+        failed = replace(failed, executed_gtid_set=fenced, reading=READ, read_only=True)
+        fence = FenceResult(1, StepState.DONE, reading=failed)
+    return plan_failover(Situation(snapshot(failed, *replicas), P, NOW, fence=fence)).loss
+
+
+def test_primary_that_is_cut_off_and_can_fall_back_proves_nothing() -> None:
+    replicas = replica("a", semi_sync=ACKER), replica("b", semi_sync=ACKER)
+    assert loss(primary(semi_sync=SEMI_SYNC, reading=UNREADABLE), *replicas).state is LossState.UNKNOWN
+    strict = loss(primary(semi_sync=replace(SEMI_SYNC, timeout=timedelta(days=49)), reading=UNREADABLE), *replicas)
+    assert strict.state is LossState.PROVEN_NONE
+    assert "no normal shutdown" in strict.proof
+
+
+def test_fenced_primary_that_has_lost_transactions_proves_nothing() -> None:
+    assert loss(primary(), replica("a", 110), fenced=gtids(100)).state is LossState.UNKNOWN
 
 
 def test_asynchronous_replication_leaves_the_loss_unknown_even_when_nothing_seems_missing() -> None:
@@ -67,9 +84,9 @@ def test_semi_sync_with_too_few_unread_ackers_to_matter_is_a_proof() -> None:
 def test_plan_for_a_living_primary_does_not_count_what_its_replicas_received_since_they_were_read() -> None:
     busy = primary(executed_gtid_set=gtids(120), semi_sync=SEMI_SYNC, reading=READ)
     read_before = replica("a", 105, semi_sync=ACKER), replica("b", 103, semi_sync=ACKER)
-    assert loss(busy, *read_before).state is LossState.PROVEN_NONE
+    assert planned(busy, *read_before).loss.state is LossState.PROVEN_NONE
     assert loss(replace(busy, reading=UNREADABLE), *read_before).state is not LossState.PROVEN_NONE
-    begun = Situation(snapshot(busy, *read_before), P, NOW, between=frozenset())
+    begun = Situation(snapshot(busy, *read_before), P, NOW, between=frozenset(), ended=frozenset([P]))
     assert plan_failover(begun).loss.transaction_count == 15
 
 
@@ -132,12 +149,11 @@ def test_successor_with_filters_has_the_gtids_of_what_it_leaves_out_and_so_prove
 def test_former_primary_that_some_accounts_can_still_write_to_proves_nothing() -> None:
     instance = primary(reading=READ)
     fence = FenceResult(1, StepState.DONE, reading=replace(instance, executed_gtid_set=gtids(100)))
-    nothing, told = MysqlGtidSet.parse(""), Loss(LossState.UNKNOWN)
-    assert fenced_set(fence) == MysqlGtidSet.parse(gtids(100))
-    assert left_behind(nothing, fence, told).state is LossState.PROVEN_NONE
+    assert Situation(snapshot(instance), P, NOW, fence=fence).fenced == MysqlGtidSet.parse(gtids(100))
+    assert actual_loss(RECOVERY, fence, replica("a"))[0].state is LossState.PROVEN_NONE
     leaking = replace(fence, still_written=True)
-    assert fenced_set(leaking) is None
-    assert left_behind(nothing, leaking, told).state is LossState.UNKNOWN
+    assert Situation(snapshot(instance), P, NOW, fence=leaking).fenced is None
+    assert actual_loss(RECOVERY, leaking, replica("a"))[0].state is LossState.UNKNOWN
 
 
 def test_mariadb_waits_for_one_acknowledgement() -> None:

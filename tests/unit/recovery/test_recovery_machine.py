@@ -14,8 +14,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Landmark, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.workflows.machine import RecoveryMachine
-from services.recovery.core.workflows.workflow import HOLDS
+from services.recovery.core.procedures.machine import HOLDS, RecoveryMachine
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -23,6 +22,8 @@ from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import CLUSTER, NOW, P, gtids, key, primary, replica, uuid
+
+NO_WAIT: Final = PlanningPolicy(replica_wait=timedelta())
 
 
 def recovery(kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
@@ -99,7 +100,7 @@ def test_failed_recovery_lets_the_replicas_go_on_as_before() -> None:
     assert finished.error.endswith("all changes were rolled back")
 
 
-def test_failed_recovery_puts_nothing_back_where_somebody_may_have_been_promoted() -> None:
+def test_failed_recovery_leaves_a_server_alone_that_may_have_been_promoted() -> None:
     fleet = fleet_of_three()
     journal = Journal(recovery(), left=2)
     with pytest.raises(Crash):
@@ -109,10 +110,8 @@ def test_failed_recovery_puts_nothing_back_where_somebody_may_have_been_promoted
     machine = RecoveryMachine(journal.recovery)
     drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     assert "check which server is writable" in journal.recovery.error
-    drain = journal.recovery.last_step(StepKind.DRAIN)
-    assert drain is not None
-    assert "on b:3306: START REPLICA IO_THREAD" in drain.remaining_statements
-    assert StepKind.RESTORE not in {step.kind for step in journal.recovery.steps}
+    assert kinds(journal.recovery)[-2:] == ["restore b", "restore c"]
+    assert fleet.writable() == []
 
 
 def test_primary_that_was_fenced_takes_writes_again_when_nobody_can_be_promoted() -> None:
@@ -131,23 +130,6 @@ def test_another_replica_is_promoted_when_the_best_one_refuses_and_the_primary_i
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key("b"))
     assert finished.loss is not None
     assert finished.loss.gtid_set, "what only the first one has"
-
-
-@pytest.mark.parametrize(("known", "successor"), [("a", "a"), ("ab", "b"), ("", "b")])
-def test_replicas_that_were_seen_recently_are_left_out_once_two_candidates_failed(known: str, successor: str) -> None:
-    fleet = FakeFleet(
-        primary(),
-        *(
-            replace(replica(name, claims), first_seen_time=NOW - timedelta(days=30 if name in known else 0, hours=1))
-            for name, claims in (("a", 90), ("b", 110), ("c", 120), ("d", 130))
-        ),
-    )
-    fleet.dead.add(P)
-    fleet.refuse_promotion |= {key("c"), key("d")}
-    finished = run(fleet)
-    assert finished.successor == key(successor)
-    told = {each.instance: each.reason for each in finished.candidates}
-    assert ("left out, because it was first seen" in told[key("b")]) is (successor == "a")
 
 
 def test_takeover_that_promotes_another_one_says_so() -> None:
@@ -195,7 +177,7 @@ def test_recovery_is_not_cancelled_once_its_promotion_began() -> None:
 @pytest.mark.parametrize("kind", [StepKind.DRAIN, StepKind.PROMOTE])
 def test_choice_that_died_before_its_promotion_is_replaced(kind: StepKind) -> None:
     fleet = fleet_of_three()
-    machine = RecoveryMachine(recovery())
+    machine = RecoveryMachine(recovery(), policy=NO_WAIT)
 
     def kill_choice(command: Command) -> None:
         if command.step.kind is kind and command.step.instance == key("a"):
@@ -307,11 +289,11 @@ def test_policy_steers_the_choice_of_the_real_thing() -> None:
     assert fleet.writable() == ["c"]
 
 
-def test_primary_that_answers_is_fenced_and_bounds_the_loss() -> None:
+def test_primary_that_answers_is_fenced_and_its_last_transactions_are_fetched() -> None:
     fleet = FakeFleet(primary(executed_gtid_set=gtids(112)), replica("a", 110))
     finished = run(fleet)
     assert finished.loss is not None
-    assert (finished.loss.state, finished.loss.gtid_set) == (LossState.BOUNDED, f"{uuid(1)}:111-112")
+    assert (finished.loss.state, fleet.servers[key("a")].executed_gtid_set) == (LossState.PROVEN_NONE, gtids(112))
     assert fleet.writable() == ["a"]
 
 
@@ -342,16 +324,16 @@ def test_next_leader_finishes_what_the_dead_one_left(writes: int, commands: int)
 
 
 @pytest.mark.parametrize("commands", range(1, 10))
-def test_choice_sticks_even_if_another_replica_now_looks_better(commands: int) -> None:
+def test_choice_is_revised_until_the_promotion_if_another_replica_has_more(commands: int) -> None:
     fleet = fleet_of_three()
     journal = Journal(recovery())
     with pytest.raises(Crash):
         run(fleet, journal, commands=commands)
-    chosen = journal.recovery.last_step(StepKind.CHOOSE)
+    promoted = fleet.writable()
     fleet.servers[key("c")] = replace(fleet.servers[key("c")], executed_gtid_set=gtids(500))
     machine = RecoveryMachine(journal.recovery)
     drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
-    assert journal.recovery.successor == (key("a") if chosen is not None else key("c"))
+    assert journal.recovery.successor == (key("a") if promoted else key("c"))
     assert len(fleet.writable()) == 1
 
 
@@ -385,13 +367,13 @@ def ended_in_its_promotion(policy: PlanningPolicy, *, alone: bool = False) -> tu
 
 
 def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availability_comes_first() -> None:
-    fleet, finished = ended_in_its_promotion(DEFAULT_POLICY)
-    assert finished.state.promoted
+    fleet, finished = ended_in_its_promotion(NO_WAIT)
+    assert finished.state.promoted, finished.error
     assert fleet.writable() == [str(finished.successor).partition(":")[0]]
     assert finished.passed_over == (key("a"),)
     assert finished.loss is not None
     assert finished.loss.state is LossState.UNKNOWN
-    assert finished.loss.proof.startswith("a:3306 may have been writable for a moment; ")
+    assert finished.waivers[0].startswith("a:3306 does not respond, and may have been promoted")
     assert "a" not in fleet.downtimed, "a downtime would keep its fence away"
 
 
@@ -409,14 +391,14 @@ def test_it_is_left_to_a_person_where_policy_allows_no_such_loss(policy: Plannin
     assert fleet.writable() == []
 
 
-def test_nothing_is_put_back_once_somebody_was_passed_over_who_may_have_taken_writes() -> None:
+def test_server_that_may_have_taken_writes_is_not_rolled_back() -> None:
     _, finished = ended_in_its_promotion(DEFAULT_POLICY, alone=True)
     assert finished.state is RecoveryState.FAILED
     assert (
         "check which server is writable; if none is, `primacy recover p:3306` chooses a candidate again"
         in finished.error
     )
-    assert StepKind.RESTORE not in {step.kind for step in finished.steps}
+    assert finished.last_step(StepKind.RESTORE, key("a")) is None
 
 
 def test_steps_of_the_dead_leader_are_told_as_unknown() -> None:

@@ -11,9 +11,9 @@ import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.plan.failover import plan_failover
 from services.recovery.core.plan.situation import Situation
 from services.recovery.core.plan.steps import fence_step
+from services.recovery.core.procedures import dry_run
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync
@@ -34,7 +34,7 @@ from tests.support.recovery.topologies import (
 
 
 def plan(*replicas: Instance, failed: Instance | None = None) -> Any:
-    return plan_failover(Situation(snapshot(failed or primary(), *replicas), P, NOW))
+    return dry_run.plan(Situation(snapshot(failed or primary(), *replicas), P, NOW))
 
 
 ORDER = [
@@ -222,7 +222,7 @@ def test_steps_have_exact_statements_in_order() -> None:
         (1, StepKind.FENCE, "p", ("SET GLOBAL super_read_only = ON", "KILL each application session")),
         (2, StepKind.FREEZE, "a", ("STOP REPLICA IO_THREAD",)),
         (3, StepKind.FREEZE, "b", ("STOP REPLICA IO_THREAD",)),
-        (4, StepKind.CHOOSE, None, ()),
+        (4, StepKind.CHOOSE, "a", ()),
         (
             5,
             StepKind.DRAIN,
@@ -239,9 +239,10 @@ def test_steps_have_exact_statements_in_order() -> None:
                 "RESET REPLICA ALL FOR CHANNEL ''",
             ),
         ),
-        (7, StepKind.PUBLISH, "a", ()),
+        (7, StepKind.LOCK_OUT, "p", ("SET GLOBAL super_read_only = ON",)),
+        (8, StepKind.PUBLISH, "a", ()),
         (
-            8,
+            9,
             StepKind.REPOINT,
             "b",
             (
@@ -251,7 +252,7 @@ def test_steps_have_exact_statements_in_order() -> None:
                 "START REPLICA",
             ),
         ),
-        (9, StepKind.VERIFY, None, ()),
+        (10, StepKind.VERIFY, "a", ()),
     ]
 
 

@@ -252,7 +252,8 @@ def test_read_only_primary_stays_so_beside_another_writable_server() -> None:
     former = primary(key=key("old"), server_uuid=uuid(9), read_only=False, reading=READ)
     server = primary(read_only=True, reading=READ)
     made = planned(server, former, kind=RecoveryKind.READ_ONLY_PRIMARY, policy=WRITABLE)
-    assert (made.refusal, made.refusal_reason) == (PlanRefusal.PRIMARY_NOT_UNIQUE, "old:3306 is writable")
+    assert made.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE
+    assert "old:3306 is writable" in made.refusal_reason
 
 
 # Switchover.
@@ -271,8 +272,8 @@ def test_switchover_blocks_catches_up_promotes_and_re_points_everybody() -> None
     made = switchover(healthy("a"), healthy("b"), target=key("b"))
     assert (made.chosen, made.refusal, made.loss.state) == (key("b"), None, LossState.PROVEN_NONE)
     assert [step.kind.value for step in made.steps] == [
-        "preflight", "preflight", "preflight", "catch_up", "demote", "block", "catch_up", "promote", "publish",
-        "repoint", "repoint", "verify",
+        "preflight", "preflight", "preflight", "choose", "catch_up", "demote", "block", "catch_up", "promote",
+        "publish", "repoint", "repoint", "verify",
     ]  # fmt: skip
     assert hosts(made, StepKind.BLOCK) == ["p"]
     assert hosts(made, StepKind.REPOINT) == ["a", "p"]

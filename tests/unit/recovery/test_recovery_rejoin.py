@@ -52,22 +52,22 @@ def steps(made: FailoverPlan) -> list[str]:
 
 def test_subset_is_made_read_only_and_attached() -> None:
     made = plan(former(), present(), sibling())
-    assert steps(made) == ["fence p", "attach p", "verify n"]
+    assert steps(made) == ["fence p", "verify n", "attach p", "verify n"]
     assert (made.chosen, made.refusal) == (N, None)
-    assert "SOURCE_HOST = 'n'" in made.steps[1].statements[0]
+    assert "SOURCE_HOST = 'n'" in made.steps[2].statements[0]
 
 
 def test_lost_replica_that_points_elsewhere_is_attached() -> None:
     lost = replica("p", source=key("gone"))
-    assert steps(plan(lost, present()))[:2] == ["fence p", "attach p"]
+    assert steps(plan(lost, present()))[:3] == ["fence p", "verify n", "attach p"]
 
 
 def test_relay_log_with_what_nobody_else_has_is_not_deleted_by_a_new_source() -> None:
     made = plan(replica("p", 103, executed=95, source=key("gone")), present(), sibling())
     assert (made.steps, made.refusal) == ((), PlanRefusal.QUARANTINED)
-    assert f"has {ONLY_HERE}, which it has not applied" in made.refusal_reason
+    assert f"has {ONLY_HERE} in its relay log" in made.refusal_reason
     assert "START REPLICA SQL_THREAD" in made.refusal_reason
-    assert steps(plan(replica("p", 100, executed=95, source=key("gone")), present()))[1] == "attach p", "n has these"
+    assert steps(plan(replica("p", 100, executed=95, source=key("gone")), present()))[2] == "attach p", "n has these"
 
 
 @pytest.mark.parametrize(
@@ -91,8 +91,8 @@ def test_what_somebody_may_miss_is_never_given_up(known: ExtraTransactions | Non
 
 def test_empty_transactions_take_the_place_of_what_nobody_was_told_of() -> None:
     made = plan(former(103), present(), sibling(), extra=RejoinExtra.INJECT_EMPTY, known=NEVER)
-    assert steps(made) == ["fence p", "inject n", "attach p", "verify n"]
-    inject = made.steps[1].statements
+    assert steps(made) == ["fence p", "verify n", "inject n", "attach p", "verify n"]
+    inject = made.steps[2].statements
     assert [each for each in inject if "gtid_next = '0" in each] == [
         f"SET gtid_next = '{uuid(1)}:{number}'" for number in (101, 102, 103)
     ]
@@ -122,10 +122,10 @@ def clone(*instances: Instance) -> FailoverPlan:
 def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:
     far, near = sibling("a", data_center="west"), sibling("r")
     made = clone(former(103), present(), far, near)
-    assert steps(made) == ["fence p", "clone p", "fence p", "attach p", "verify n"]
-    assert made.steps[1].source == near.key
-    assert clone(former(103), present(), far).steps[1].source == far.key
-    assert clone(former(103), present()).steps[1].source == N
+    assert steps(made) == ["fence p", "verify n", "clone p", "fence p", "attach p", "verify n"]
+    assert made.steps[2].source == near.key
+    assert clone(former(103), present(), far).steps[2].source == far.key
+    assert clone(former(103), present()).steps[2].source == N
     assert not any("IDENTIFIED BY" in sql and "'***'" not in sql for step in made.steps for sql in step.statements)
 
 

@@ -11,9 +11,10 @@ import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.planning import plan
+from services.recovery.core.plan.planning import decide
 from services.recovery.core.plan.situation import Situation
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.dry_run import plan
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -205,9 +206,11 @@ def test_replica_that_cannot_follow_the_successor_follows_the_one_that_fed_it() 
 def test_who_died_or_did_not_catch_up_is_not_tried_again() -> None:
     servers = (primary(), replica("a"), replica("b", 90, promotion_rule=PREFER))
     assert planned(*servers).chosen == key("b")
-    assert planned(*servers, passed_over=frozenset({key("b")})).chosen == key("a")
-    assert planned(*servers, excluded=frozenset({key("b")})).chosen == key("a")
-    assert planned(*servers, stuck={key("b"): "it did not apply what it received"}).chosen == key("a")
+    assert decide(Situation(snapshot(*servers), P, NOW, passed_over=frozenset({key("b")}))).chosen == key("a")
+    assert decide(Situation(snapshot(*servers), P, NOW, excluded={key("b"): "it died"})).chosen == key("a")
+    assert decide(
+        Situation(snapshot(*servers), P, NOW, stuck={key("b"): "it did not apply what it received"})
+    ).chosen == key("a")
 
 
 def test_delay_is_taken_off_the_one_that_catches_up() -> None:
@@ -345,7 +348,6 @@ def test_forced_failover_needs_the_one_primary() -> None:
     takeover: dict[str, Any] = {"kind": RecoveryKind.FORCED_TAKEOVER, "target": key("a")}
     read_only = primary(read_only=True), replica("a")
     assert planned(*read_only, **takeover).refusal is PlanRefusal.PRIMARY_READ_ONLY
-    assert planned(*read_only, **takeover, between=frozenset()).chosen == key("a"), "the takeover itself has fenced it"
 
 
 @pytest.mark.parametrize(

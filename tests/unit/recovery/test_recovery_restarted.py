@@ -10,7 +10,6 @@ import pytest
 from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.plan import LossState, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.returned_server import doubts
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -28,7 +27,6 @@ from tests.support.recovery.topologies import (
     planned,
     primary,
     replica,
-    snapshot,
     uuid,
 )
 
@@ -88,13 +86,18 @@ async def test_former_primary_is_fenced_while_replicas_wait_for_a_dead_primary()
         assert fleet.servers[P].read_only
 
 
+def why_not_reopened(*servers: Instance) -> str:
+    return planned(*servers, kind=RecoveryKind.RESTARTED_PRIMARY, failed=key("a")).refusal_reason
+
+
 OWN = replace(FORMER, read_only=True, executed_gtid_set=f"{gtids(105)}")
 DOUBTS = [
     pytest.param((FOLLOWER,), None, id="its replica follows it"),
     pytest.param((), None, id="it is alone"),
     pytest.param((OWN,), None, id="a former primary has transactions of its own, which are recorded"),
     pytest.param((replace(FOLLOWER, reading=UNREADABLE, read_only=False),), None, id="a dead server says nothing"),
-    pytest.param((replica("b", **FOLLOWS, read_only=False),), "b:3306 is writable", id="another one takes writes"),
+    pytest.param((replica("b", **FOLLOWS, read_only=False),), None, id="a replica lacks the setting"),
+    pytest.param((replica("b", channels=(), read_only=False),), "b:3306 is writable", id="another one takes writes"),
     pytest.param((replica("b", 101, **FOLLOWS),), "which a:3306 lacks", id="a replica has what it lacks"),
     pytest.param((replica("b", source=P), OWN), "replicate from p:3306", id="the replicas follow another one"),
 ]
@@ -102,7 +105,7 @@ DOUBTS = [
 
 @pytest.mark.parametrize(("others", "doubt"), DOUBTS)
 def test_restarted_primary_is_the_primary_unless(others: tuple[Instance, ...], doubt: str | None) -> None:
-    found = next(doubts(RESTARTED, snapshot(RESTARTED, *others)), None)
+    found = why_not_reopened(RESTARTED, *others) or None
     assert (found is None) if doubt is None else (found is not None and doubt in found)
 
 
@@ -110,8 +113,8 @@ def test_mariadb_positions_are_compared_by_who_wrote_them() -> None:
     facts: dict[str, Any] = {"flavor": Flavor.MARIADB, "version": "10.11.6-MariaDB"}
     present = replace(RESTARTED, executed_gtid_set="0-1-100", **facts)
     own = replace(OWN, server_id=7, executed_gtid_set="0-7-105", **facts)
-    assert list(doubts(present, snapshot(present, own))) == []
-    assert list(doubts(present, snapshot(present, replace(own, executed_gtid_set="0-1-105"))))
+    assert not why_not_reopened(present, own)
+    assert why_not_reopened(present, replace(own, executed_gtid_set=f"0-{present.server_id}-105"))
 
 
 def test_plan_says_what_a_restart_may_have_lost() -> None:

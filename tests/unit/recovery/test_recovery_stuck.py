@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
@@ -10,7 +11,7 @@ from services.recovery.core.model.plan import LossState, PromotionCandidate, Ref
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Crash, Journal, drive
@@ -106,18 +107,25 @@ def test_policy_says_whether_the_loss_is_accepted(policy: PlanningPolicy, succes
         assert f"loss_rule is {policy.loss_rule.value}" in finished.error
 
 
-def test_primary_that_answers_takes_writes_again_rather_than_anything_is_lost() -> None:
-    fleet = fleet_of_three(dead=False)
+def test_primary_that_answers_supplies_what_the_stuck_replica_has() -> None:
+    fleet = fleet_of_three(primary(executed_gtid_set=f"{uuid(1)}:1-110"), dead=False)
     finished = run(fleet)
-    assert finished.state is RecoveryState.FAILED
-    assert fleet.writable() == ["p"]
+    assert finished.loss is not None
+    assert (fleet.writable(), finished.loss.state) == (["c"], LossState.PROVEN_NONE)
+
+
+def test_primary_that_answers_takes_writes_again_rather_than_anything_is_lost() -> None:
+    fleet = fleet_of_three(primary(executed_gtid_set=f"{uuid(1)}:1-110"), dead=False)
+    fleet.refuse_repoint.add(key("c"))
+    assert (run(fleet).state, fleet.writable()) == (RecoveryState.FAILED, ["p"])
 
 
 def test_replica_that_hangs_while_it_is_waited_for_is_replaced() -> None:
     fleet = fleet_of_three()
     fleet.stuck.clear()
     fleet.hangs.add(key("a"))
-    assert run(fleet).successor == key("c")
+    assert "(replica_wait)" in run(fleet).error
+    assert run(fleet, PlanningPolicy(replica_wait=timedelta())).successor == key("c")
 
 
 def test_whoever_is_chosen_instead_may_be_stuck_as_well() -> None:

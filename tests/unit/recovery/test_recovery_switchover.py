@@ -14,7 +14,7 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import Landmark, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.workflows.machine import RecoveryMachine
+from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -151,7 +151,7 @@ def test_where_nothing_may_be_lost_the_new_primary_waits_before_it_takes_writes(
     promote = machine.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
     assert "SET GLOBAL rpl_semi_sync_source_enabled = ON" in promote.statements
-    assert promote.undo_statements[0] == "SET GLOBAL rpl_semi_sync_source_enabled = OFF"
+    assert promote.undo_statements[-1] == "SET GLOBAL rpl_semi_sync_source_enabled = OFF"
 
 
 def test_new_primary_does_not_wait_for_acknowledgements_that_nobody_gives() -> None:
@@ -216,7 +216,7 @@ def dies_after_block(fleet: FakeFleet, command: Command) -> None:
 
 def somebody_writes(fleet: FakeFleet, command: Command) -> None:
     if command.step.kind is StepKind.BLOCK:
-        fleet.ahead = gtids(101)
+        fleet.ahead = f"{gtids(100)},{fleet.servers[key('a')].server_uuid}:1"
 
 
 def promotion_refused(fleet: FakeFleet, _: Command) -> None:
@@ -256,9 +256,9 @@ def test_promotion_without_an_answer_is_not_put_back() -> None:
     drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     assert journal.recovery.state is RecoveryState.FAILED
     assert fleet.writable() == []
-    promote = journal.recovery.last_step(StepKind.PROMOTE)
-    assert promote is not None
-    assert "on p:3306: SET GLOBAL read_only = OFF" in promote.remaining_statements
+    restore = journal.recovery.last_step(StepKind.RESTORE, P)
+    assert restore is not None
+    assert "SET GLOBAL read_only = OFF" in restore.remaining_statements
 
 
 @pytest.mark.parametrize("kind", [StepKind.PREFLIGHT, StepKind.DEMOTE, StepKind.BLOCK, StepKind.CATCH_UP])
@@ -333,10 +333,7 @@ def test_next_leader_puts_back_what_the_dead_one_left(writes: int, commands: int
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     assert journal.recovery.state is RecoveryState.FAILED
     assert "a:3306 could not be promoted" in journal.recovery.error
-    if all(step.state is not StepState.UNKNOWN for step in journal.recovery.steps if step.kind is StepKind.PROMOTE):
-        assert_as_before(fleet)
-    else:
-        assert "check which server is writable" in journal.recovery.error
+    assert_as_before(fleet)
 
 
 def test_target_that_does_not_keep_up_ends_it_before_writes_are_blocked() -> None:

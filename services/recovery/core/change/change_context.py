@@ -68,6 +68,7 @@ class ChangeContext:
     primary: InstanceKey | None = None
     details: ServerDetails = field(default_factory=ServerDetails)
     policy: PlanningPolicy = DEFAULT_POLICY
+    former_primaries: frozenset[InstanceKey] | None = frozenset()
 
     @property
     def instance(self) -> Instance:

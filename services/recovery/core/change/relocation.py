@@ -28,17 +28,16 @@ from services.recovery.core.operations import (
     WaitForTransactions,
 )
 from services.recovery.core.plan.positions import (
-    applied_all,
     executed,
     from_other_sources,
     missing,
     purged,
     received,
-    salvage,
-    unapplied,
     union,
 )
 from services.recovery.core.plan.replicate_from import why_not_replicate_from
+from services.recovery.core.plan.situation import instance_of
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -117,26 +116,9 @@ def _repointed(
 
 def check_relay_log(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> None:
     """Check that another server has the unapplied changes of a replica, so that its relay log may be deleted."""
-    source = context.snapshot.instances.get(channel.source)
-    if source is not None and source.reading.last_check_valid:
-        return
-    if applied_all(replica, channel.source) or _is_elsewhere(context, replica, channel):
-        return
-    raise Refused(
-        ChangeRefusal.RELAY_LOG_NEEDED,
-        f"{replica.key} has {unapplied(replica, channel.source) or 'changes'} in its relay log that it has not applied,"
-        f" and no other reachable server has them: a change of source would delete them."
-        f" Let it apply them first: {'; '.join(salvage(replica, channel.source))}",
-    )
-
-
-def _is_elsewhere(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> bool:
-    left = unapplied(replica, channel.source)
-    for other in context.snapshot.instances.values():
-        has = executed(other) if other.reading.last_check_valid and other.key != replica.key else None
-        if left is not None and has is not None and type(has) is type(left):
-            left = missing(left, has)
-    return left is not None and not left
+    servers = (*context.snapshot.members(replica.cluster_id), instance_of(context.snapshot, channel.source))
+    if only_copy := why_only_copy(replica, channel.source, servers):
+        raise Refused(ChangeRefusal.RELAY_LOG_NEEDED, only_copy)
 
 
 def move_steps(context: ChangeContext, replica: Instance, target: Instance, *, alone: bool = False) -> tuple[Step, ...]:
@@ -149,10 +131,12 @@ def move_steps(context: ChangeContext, replica: Instance, target: Instance, *, a
     if channel.source == target.key:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
     check_place(context, replica, target)
+    by_position = alone and not channel.gtid_positioning
+    if not by_position:
+        check_gtid(context, replica, target, channel)
     check_relay_log(context, replica, channel)
-    if alone and not channel.gtid_positioning:
+    if by_position:
         return position_steps(context, replica, channel, target)
-    check_gtid(context, replica, target, channel)
     return repoint_steps(replica, channel, target)
 
 

@@ -7,6 +7,7 @@ Its data may differ from theirs, so an operator has to decide about this.
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Final
 
 from services.recovery.core.change.change_context import ChangeContext
@@ -14,6 +15,9 @@ from services.recovery.core.change.channel_steps import change_step
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
 from services.recovery.core.plan.positions import executed, missing
+from services.recovery.core.plan.situation import Situation
+from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
@@ -175,7 +179,7 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
 
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
-    """Check that no other instance of the cluster is known or suspected to be writable."""
+    """Check that an instance has the role of the primary, and that the guards would not object."""
     if instance.sources:
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
@@ -185,24 +189,17 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
         raise Refused(
             ChangeRefusal.SECOND_WRITER, f"the primary of the cluster is {context.primary}; use a switchover instead"
         )
-    for other in context.snapshot.members(instance.cluster_id):
-        doubt = _why_it_may_write(other)
-        if other.key != instance.key and doubt:
-            raise Refused(ChangeRefusal.SECOND_WRITER, f"{other.key} {doubt}")
-
-
-def _why_it_may_write(other: Instance) -> str:
-    """Return why an instance is or may be writable; empty if it is known to be read-only.
-
-    An unreachable one that was read-only when last seen, and also had a source, will be read-only again.
-    """
-    if other.read_only is False:
-        return "is writable"
-    if other.read_only is None:
-        return "may be writable: its read_only is not known"
-    if not other.reading.last_check_valid and not other.channels:
-        return "may be writable: it does not respond, and had no source when it was last seen"
-    return ""
+    now = context.snapshot.snapshot_time or datetime.min.replace(tzinfo=UTC)
+    situation = Situation(
+        context.snapshot, instance.key, now, context.policy, former_primaries=context.former_primaries
+    )
+    if objection := why_second_writer(possible_writers(situation, instance.key)):
+        raise Refused(ChangeRefusal.SECOND_WRITER, objection)
+    if objection := why_abandons(situation, instance):
+        raise Refused(
+            ChangeRefusal.ERRANT_GTID,
+            f"{objection}: new writes would reuse these GTIDs; `primacy failover` promotes a replica",
+        )
 
 
 def _notes(context: ChangeContext, instance: Instance) -> list[str]:

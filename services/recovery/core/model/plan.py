@@ -90,6 +90,7 @@ class AcknowledgedTransactions:
     gtid_set: str = ""
     until_time: datetime | None = None
     found_time: datetime | None = None
+    process_ended: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -147,6 +147,7 @@ class Recovery:
     policy: tuple[str, ...] = ()
     change: ChangePlan | None = None
     landmark: Landmark | None = None
+    waivers: tuple[str, ...] = ()
     trace_id: str = ""
     parent_span_id: str = ""
 
@@ -161,18 +162,15 @@ class Recovery:
         return self.terms.target if self.terms is not None else None
 
     @property
-    def passed_over(self) -> tuple[InstanceKey, ...]:
-        """Servers that may have been promoted before they stopped responding and were passed over.
+    def maybe_promoted(self) -> frozenset[InstanceKey]:
+        """Servers whose promotion has no known result, because their answer or the leader was lost."""
+        unanswered = (step for step in self.steps if step.kind is StepKind.PROMOTE and step.state is StepState.UNKNOWN)
+        return frozenset(step.instance for step in unanswered if step.instance is not None)
 
-        The step of such a promotion has an unknown result, and lists the statements that make the server read-only when
-        it returns.
-        """
-        return tuple(
-            step.instance
-            for step in self.steps
-            if step.kind is StepKind.PROMOTE and step.state is StepState.UNKNOWN
-            if step.instance is not None and step.remaining_statements
-        )
+    @property
+    def passed_over(self) -> tuple[InstanceKey, ...]:
+        """Servers that may have been promoted, and were not published; they are fenced if they return writable."""
+        return tuple(sorted(self.maybe_promoted - {self.successor if self.epoch else None}))
 
     @property
     def successor_wrote_before(self) -> bool:

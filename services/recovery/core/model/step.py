@@ -8,7 +8,15 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
-from services.recovery.core.operations import DEFAULT_DIALECT, Operation, Operations, dialect_of, sql_of, undo_of
+from services.recovery.core.operations import (
+    DEFAULT_DIALECT,
+    Operation,
+    Operations,
+    apply_all,
+    dialect_of,
+    sql_of,
+    undo_of,
+)
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -30,6 +38,7 @@ class StepKind(enum.Enum):
     CATCH_UP = "catch_up"
     DRAIN = "drain"
     PROMOTE = "promote"
+    MAKE_READ_ONLY = "make_read_only"
     MAKE_WRITABLE = "make_writable"
     PUBLISH = "publish"
     REPOINT = "repoint"
@@ -112,6 +121,10 @@ class Step:
     @property
     def repeatable(self) -> bool:
         return all(operation.repeatable for operation in self.operations)
+
+    def apply(self, instance: Instance) -> Instance:
+        """Return a server as it is after this step."""
+        return apply_all(self.operations, instance)
 
     def operations_of(self, kind: type[OperationT]) -> tuple[OperationT, ...]:
         return tuple(operation for operation in self.operations if isinstance(operation, kind))

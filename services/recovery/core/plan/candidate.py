@@ -30,6 +30,7 @@ from services.recovery.core.plan.positions import (
     purged,
     received,
     received_position,
+    union,
     union_all,
 )
 from services.recovery.core.plan.replicate_from import (
@@ -55,11 +56,6 @@ LAST_RESORT: Final = frozenset(
 IF_WANTED: Final = frozenset({Refusal.MULTI_SOURCE})
 """Refusals that only an operator can override, if no other replica is left: replication from other sources stops."""
 
-
-AHEAD: Final = "it has transactions that"
-"""Prefix of the reason for a replica that is ahead of its possible source."""
-ELSEWHERE: Final = "is at a different position than the new primary"
-"""Prefix of the reason for a replica without GTID that is lost because of its position."""
 
 _HINDERED: Final = frozenset({Problem.DISK_FULL, Problem.WRITE_BLOCKED})
 """A server with one of these problems could not apply changes, and would not be writable."""
@@ -125,6 +121,17 @@ class Field:
             key: None if each.everything is None else missing(self.newest, each.everything)
             for key, each in self.holdings.items()
         }
+
+    def stranded_count(self, candidate: Instance) -> int:
+        """Return how many reachable replicas lack transactions that a candidate has purged, and would be lost."""
+        gone = purged(candidate) if candidate.flavor is self.flavor else None
+        return sum(count for has, count in self._reachable_sets if missing(gone, has)) if gone else 0
+
+    @cached_property
+    def _reachable_sets(self) -> list[tuple[GtidSet, int]]:
+        """The distinct sets of the reachable replicas, with their number: most replicas have the same."""
+        sets = (self.holdings[replica.key].everything for replica in self.replicas if replica.reading.last_check_valid)
+        return list(Counter(has for has in sets if has is not None).items())
 
     def behind(self, replica: Instance) -> int | None:
         """How far a replica is behind the most advanced one, in transactions or in replicas; None = unknown."""
@@ -197,6 +204,7 @@ def _order(replica: Instance, field: Field) -> tuple[object, ...]:
     return (
         delayed and field.policy.loss_rule is LossRule.AVAILABILITY_FIRST,
         (behind is None, behind or 0),
+        field.stranded_count(replica),
         delayed
         or needs_long_to_apply(replica, field.failed.key, field.policy)
         or not _HINDERED.isdisjoint(replica.problems),
@@ -312,8 +320,12 @@ def _partial(ordered: Sequence[Instance], refused: Container[InstanceKey]) -> It
                 yield replica.key, f"its replication filters exclude some changes that {whole.key} has"
 
 
-def why_lost(replica: Instance, chosen: Instance, field: Field) -> str:
-    """Return why a replica cannot replicate from the new primary; empty if it can."""
+def why_lost(replica: Instance, chosen: Instance, field: Field, *, caught_up: bool = False) -> str:
+    """Return why a replica cannot replicate from the new primary; empty if it can.
+
+    Args:
+        caught_up: The new primary will first get everything that the old one has, as in a switchover.
+    """
     if not replica.reading.last_check_valid:
         return "unreachable: " + (replica.reading.error or "its last probe failed")
     if replica.key in field.stuck:
@@ -324,8 +336,11 @@ def why_lost(replica: Instance, chosen: Instance, field: Field) -> str:
     if objection:
         return f"cannot replicate from {chosen.key}: {objection}"
     if not field.by_gtid:
-        return _why_elsewhere(replica, chosen, field.failed.key)
-    return why_diverged(field.holdings[replica.key], field.holdings[chosen.key], chosen)
+        return "" if caught_up else _why_elsewhere(replica, chosen, field.failed.key)
+    theirs = field.holdings[chosen.key]
+    if caught_up and theirs.everything is not None:
+        theirs = replace(theirs, everything=union(theirs.everything, field.newest))
+    return why_diverged(field.holdings[replica.key], theirs, chosen)
 
 
 def _why_elsewhere(replica: Instance, chosen: Instance, source: InstanceKey) -> str:
@@ -333,7 +348,7 @@ def _why_elsewhere(replica: Instance, chosen: Instance, source: InstanceKey) -> 
     mine, theirs = received_position(replica, source), received_position(chosen, source)
     if mine is not None and mine == theirs:
         return ""
-    return f"{ELSEWHERE}: its positions are not valid on {chosen.key} without GTID"
+    return f"is at a different position than the new primary: its positions are not valid on {chosen.key} without GTID"
 
 
 def why_diverged(mine: Held, theirs: Held, source: Instance) -> str:
@@ -342,7 +357,7 @@ def why_diverged(mine: Held, theirs: Held, source: Instance) -> str:
         return "its position could not be read"
     ahead = missing(mine.replicated, theirs.everything)
     if ahead:
-        return f"{AHEAD} {source.key} lacks: {ahead}"
+        return f"it has transactions that {source.key} lacks: {ahead}"
     unlogged = bool(source.channels_in_use) and not source.log_replica_updates
     gone = theirs.everything if unlogged else purged(source)
     if gone is None or missing(gone, mine.everything):

@@ -1,7 +1,7 @@
-"""Plans a failover: the promoted server, the new sources, the statements and the possible loss. Pure.
+"""Plans a failover: the promoted server, the new sources and the possible loss. Pure.
 
 The replica is chosen in two stages: `candidate.py` ranks the direct replicas, and `promotion_choice.py` may prefer
-another one to the first. `expected_loss.py` computes what may be lost, `steps.py` the statements.
+another one to the first. `safety/loss.py` computes what may be lost.
 
 A dry run and a real failover use the same planner; a real failover calls it with readings made after the replicas were
 frozen. Orchestrator promotes in two steps: first the most advanced replica, then a preferred one in its place. Here the
@@ -20,10 +20,11 @@ from services.recovery.core.model.plan import (
     LossState,
     PlanRefusal,
     PromotionCandidate,
+    Refusal,
 )
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.candidate import IF_WANTED, Choice, choose_candidate, ranked, why_banned
-from services.recovery.core.plan.expected_loss import expected_loss
+from services.recovery.core.plan.positions import applied_all, has_own_transactions
 from services.recovery.core.plan.promotion_choice import (
     PromotionChoice,
     ReplacementCandidate,
@@ -38,7 +39,9 @@ from services.recovery.core.plan.promotion_choice import (
     veto,
 )
 from services.recovery.core.plan.situation import Situation, dead_between, descendants_below, read_from
-from services.recovery.core.plan.steps import promotion_steps, time_until_writes
+from services.recovery.core.safety.loss import expected_loss
+from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -60,6 +63,49 @@ def plan_failover(situation: Situation) -> FailoverPlan:
     return _despite_veto(situation, search, plan) if plan.refusal is PlanRefusal.VETO else plan
 
 
+def plan_adoption(situation: Situation) -> FailoverPlan | None:
+    """Plan to keep a replica as the primary that an operator has promoted; None: there is none, or that is not safe.
+
+    It is safe if that server has every transaction of the reachable members, and they all can replicate from it.
+    """
+    primary = situation.primary
+    writers = [
+        server
+        for server in situation.cluster
+        if server.takes_writes and server.key not in (primary.key, *primary.sources, *situation.excluded)
+        if server.sources in ((), (primary.key,))
+        and (not server.channels_in_use or has_own_transactions(server, primary))
+    ]
+    if len(writers) != 1 or situation.target not in (None, writers[0].key):
+        return None
+    (writer,) = writers
+    if abandoned(situation, writer) or not applied_all(writer, primary.key) or situation.policy.banned(writer):
+        return None
+    # It is compared as the replica that it was. On MariaDB, its own writes would count as those of the primary.
+    replicated = writer.mariadb_gtid_state.replica_position if writer.mariadb_gtid_state else ""
+    channels = writer.channels_in_use or (ReplicationChannel(primary.key, gtid_positioning=True),)
+    writer = replace(
+        writer, channels=channels, channels_left_over=False, executed_gtid_set=replicated or writer.executed_gtid_set
+    )
+    situation = replace(situation, snapshot=situation.snapshot.with_instances([writer]))
+    choice = _choice(situation).instead(writer, {})
+    if any(replica.key in choice.lost and replica.reading.last_check_valid for replica in situation.replicas):
+        return None
+    sources = {follower.key: writer.key for follower in choice.followers}
+    plan = promotion(
+        situation,
+        PromotionChoice(
+            writer,
+            writer,
+            choice,
+            sources,
+            choice.lost,
+            "was promoted by an operator, and lacks no transaction of a reachable server",
+        ),
+    )
+    return plan if plan.chosen is not None else None
+
+
 def _best(situation: Situation, search: Search) -> FailoverPlan:
     replacement = None if is_ideal(search) else find_replacement(search)
     return promotion(situation, promotion_choice(search, replacement))
@@ -72,7 +118,7 @@ def search_of(situation: Situation) -> Search | None:
 
 
 def _choice(situation: Situation) -> Choice:
-    wanted = situation.descendants_may_take_over
+    wanted = situation.is_forced
     return choose_candidate(situation.primary, situation.replicas, situation.policy, situation.stuck, wanted=wanted)
 
 
@@ -130,28 +176,29 @@ def _to_target(situation: Situation, search: Search, target: InstanceKey) -> Fai
 
 def promotion(situation: Situation, promotion_choice: PromotionChoice) -> FailoverPlan:
     """Return the plan that promotes the chosen candidate, unless a veto forbids it."""
-    loss = expected_loss(situation, promotion_choice)
+    field = promotion_choice.choice.field
+    loss = expected_loss(situation, promotion_choice.successor, field.holdings if field.by_gtid else None)
     read_from = promotion_choice.read_from(situation.failed)
     forbidden = _veto(situation, promotion_choice.successor, read_from, loss)
     listed = _candidates(promotion_choice, forbidden)
     if forbidden is not None:
         reason = f"{promotion_choice.successor.key} would be promoted, but {forbidden[1]}"
         return refused(situation, listed, PlanRefusal.VETO, reason)
-    steps = promotion_steps(situation, promotion_choice)
     return situation.plan(
         promotion_choice.successor.key,
-        steps,
+        (),
         loss,
         candidates=listed,
         lost_replicas=tuple(sorted(promotion_choice.lost)),
         followers=tuple(sorted(promotion_choice.sources)),
         interim=promotion_choice.interim.key if promotion_choice.interim is not None else None,
-        estimated_time=time_until_writes(steps, promotion_choice.first, situation.failed),
     )
 
 
 def _veto(situation: Situation, successor: Instance, read_from: InstanceKey, loss: Loss) -> Veto | None:
     """Return the veto of a promotion; for co-primaries, neither location nor lag matters."""
+    if wait := why_wait_for_replicas(situation, successor, loss):
+        return Refusal.LOSS, wait
     if situation.kind is RecoveryKind.DEAD_CO_PRIMARY:
         return applier_veto(successor, read_from, situation.policy) or loss_veto(loss, situation.policy)
     return veto(successor, situation.primary, read_from, loss, situation.policy)
@@ -180,14 +227,14 @@ def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate])
 def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
     """Return the replicas that only an operator may have promoted, as an addition to a reason; empty = none."""
     left = ", ".join(str(each.instance) for each in candidates if each.refusal in IF_WANTED)
-    if not left or situation.descendants_may_take_over:
+    if not left or situation.is_forced:
         return ""
     return f"; `primacy failover` promotes {left} anyway; its replication from other sources then stops"
 
 
 def _hint_at_descendants(situation: Situation) -> str:
     """Return the surviving descendants that an operator could promote, as an addition to a reason; empty = none."""
-    if situation.descendants_may_take_over or situation.kind is not RecoveryKind.DEAD_PRIMARY:
+    if situation.is_forced or situation.kind is not RecoveryKind.DEAD_PRIMARY:
         return ""
     descendants = descendants_below(situation.snapshot, dead_between(situation.snapshot, situation.failed))
     able = ", ".join(str(each.key) for each in descendants if each.reading.last_check_valid)

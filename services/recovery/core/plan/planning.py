@@ -15,20 +15,17 @@ from services.recovery.core import statements
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     FailoverPlan,
-    Loss,
-    LossState,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.plan.failover import other_of_pair, plan_co_primary, plan_failover, refused
 from services.recovery.core.plan.positions import channel_from
 from services.recovery.core.plan.relocation import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.plan.returned_server import plan_rejoin, plan_writable
 from services.recovery.core.plan.semi_sync import plan_semi_sync
 from services.recovery.core.plan.situation import Situation, silence
-from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.plan.switchover import plan_forced, plan_switchover
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -61,20 +58,8 @@ def _why_left_out(replica: Instance, source: InstanceKey) -> tuple[Refusal, str]
     return None
 
 
-def _plan_former(situation: Situation) -> FailoverPlan:
-    fence = fence_step(situation.primary)
-    loss = Loss(LossState.UNKNOWN, "", "its errant transactions are read after it is read-only")
-    return situation.plan(None, (fence, Step(0, StepKind.VERIFY, situation.failed)), loss)
-
-
-def _plan_change(situation: Situation) -> FailoverPlan:
-    reason = "topology changes are planned by TopologyService, for example with `primacy relocate --plan`"
-    return refused(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
-
-
 _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], FailoverPlan]]] = {
     RecoveryKind.DEAD_PRIMARY: plan_failover,
-    RecoveryKind.FORMER_PRIMARY: _plan_former,
     RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary,
     RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
     RecoveryKind.DEAD_GROUP_MEMBER: plan_group_member,
@@ -87,11 +72,11 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], FailoverPlan]]] = {
     RecoveryKind.FORCED_FAILOVER: plan_forced,
     RecoveryKind.FORCED_TAKEOVER: plan_forced,
     RecoveryKind.SWITCHOVER: plan_switchover,
-    RecoveryKind.TOPOLOGY_CHANGE: _plan_change,
 }
 
 
-def plan(situation: Situation) -> FailoverPlan:
+def decide(situation: Situation) -> FailoverPlan:
+    """Return the decision that a procedure needs: what is chosen and why. `dry_run.plan` adds the procedure's steps."""
     return _PLANNERS[situation.kind](situation)
 
 

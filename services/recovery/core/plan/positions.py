@@ -5,28 +5,20 @@ None means unknown, which is not the empty set.
 A server deletes its relay logs if its source is changed while both threads are stopped; MariaDB also deletes them when
 the IO thread restarts. So a lost replica with unapplied changes is not detached: only its IO thread is stopped, and an
 operator can apply the rest.
-
-An errant transaction of a former primary may be discarded if that server wrote it, no surviving replica received it,
-and no client was told that it was committed; any other needs the decision of an operator. The classification uses the
-failover's record of what the failed primary can have acknowledged, and what the server can have done since:
-
-- If the process is still the one that was the primary, its commits count until it was made read-only.
-- If the server has restarted, the old process ended before that. The new process may have written as well, unless its
-  binary log shows that it has not.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
-from datetime import datetime, timedelta
-from functools import cached_property, reduce
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from functools import cached_property
 from typing import cast
 
 from services.recovery.core import statements
-from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.operations import dialect_of, sql_of
 from services.shared.mysql.dialect import literal
+from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import (
     GtidFormatError,
     GtidSet,
@@ -284,84 +276,23 @@ def salvage(replica: Instance, source: InstanceKey) -> tuple[str, ...]:
     return (*apply, wait, *((export,) if replica.log_bin and replica.log_replica_updates else ()))
 
 
-@dataclass(frozen=True, slots=True)
-class FormerPrimaryHistory:
-    """What a former primary can have done since it was last seen as the primary.
-
-    Attributes:
-        uptime: Uptime of its process at that time; None = not read.
-        wrote_since_start: That process has written transactions of its own to its binary log; None = not known.
-    """
-
-    fenced_time: datetime
-    uptime: timedelta | None
-    wrote_since_start: bool | None
+def drained(replica: Instance, fetched: str = "") -> Instance:
+    """Return a replica as it is once it has applied its relay logs, and a further GTID set."""
+    parts = (
+        _parse(replica.flavor, fetched),
+        executed(replica),
+        *(received(replica, source) for source in replica.sources),
+    )
+    everything = union_all(replica.flavor, filter(None, parts)) if replica.flavor else ""
+    channels = (replace(channel, executed_position=channel.read_position) for channel in replica.channels)
+    return replace(replica, executed_gtid_set=str(everything), channels=tuple(channels))
 
 
-def classify_errant(extra: GtidSet, told: AcknowledgedTransactions, life: FormerPrimaryHistory) -> ExtraTransactions:
-    """Classify errant transactions by whether a client may have been told that they succeeded."""
-    if not extra:
-        return ExtraTransactions(reason="the current primary has all transactions of the former one")
-    match told.state:
-        case AcknowledgedState.AT_ONCE:
-            reason = "it waited for no replica: any of its commits may have been acknowledged to clients"
-            return ExtraTransactions(possibly_acknowledged=str(extra), reason=reason)
-        case AcknowledgedState.BOUNDED:
-            return _beyond_bound(extra, told, life)
-        case _:
-            reason = "the failover could not determine which commits it had acknowledged"
-            return ExtraTransactions(unknown=str(extra), reason=reason)
-
-
-def is_same_classification(before: ExtraTransactions | None, extra: GtidSet) -> bool:
-    """Return whether an earlier classification is about exactly the same transactions.
-
-    Then it is kept, because it used the correct time of the fence, after which the server acknowledged nothing. In a
-    later reading, a fenced server looks as if its wait for replicas could have timed out.
-    """
-    if before is None:
-        return False
-    parts = [
-        _parse_like(extra, text) for text in (before.never_acknowledged, before.possibly_acknowledged, before.unknown)
-    ]
-    known = [part for part in parts if part is not None]
-    return len(known) == len(parts) and bool(extra) and reduce(union, known) == extra
-
-
-def _beyond_bound(extra: GtidSet, told: AcknowledgedTransactions, life: FormerPrimaryHistory) -> ExtraTransactions:
-    bound = _parse_like(extra, told.gtid_set)
-    if bound is None:
-        return ExtraTransactions(
-            unknown=str(extra), reason="the record of its acknowledged commits could not be parsed"
-        )
-    seen, beyond = common(extra, bound), missing(extra, bound)
-    doubt, wrote = _why_bound_ends(told, life)
-    if not doubt:
-        reason = "it waited for a replica to receive each commit, and no replica received the unacknowledged ones"
-        return ExtraTransactions(str(beyond), str(seen), reason=reason)
-    if wrote:
-        return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
-    return ExtraTransactions(possibly_acknowledged=str(seen), unknown=str(beyond), reason=doubt)
-
-
-def _why_bound_ends(told: AcknowledgedTransactions, life: FormerPrimaryHistory) -> tuple[str, bool]:
-    """Return why a former primary may have acknowledged commits beyond the bound, and whether that is certain."""
-    if life.uptime is None or told.found_time is None:
-        return "it is not known whether it restarted since its failover", False
-    started = life.fenced_time - life.uptime
-    anew = started > told.found_time
-    ended = started if anew else life.fenced_time
-    if told.until_time is not None and ended >= told.until_time:
-        return "its wait for replicas may have timed out before it stopped or became read-only", True
-    if not anew or life.wrote_since_start is False:
-        return "", False
-    if life.wrote_since_start:
-        return "it restarted, and was writable afterwards", True
-    return "it is not known whether it was writable after its restart", False
-
-
-def _parse_like(like: GtidSet, text: str) -> GtidSet | None:
-    try:
-        return type(like).parse(text)
-    except GtidFormatError:
-        return None
+def has_own_transactions(server: Instance, primary: Instance) -> bool:
+    """Return whether a server has written transactions that its primary lacked when it was last read."""
+    has, known = executed(server), executed(primary)
+    if isinstance(has, MysqlGtidSet) and isinstance(known, MysqlGtidSet):
+        return bool(has.only_uuids(filter(None, [server.server_uuid])).subtract(known))
+    if isinstance(has, MariadbGtidSet) and isinstance(known, MariadbGtidSet):
+        return has != has.without_servers([server.server_id]) and extra_of(server, primary) != empty_set(Flavor.MARIADB)
+    return bool(server.errant_gtid_set)

@@ -75,7 +75,8 @@ class Search:
     def can(self, replica: Instance) -> bool:
         """Return whether a replica can be promoted instead of the most advanced one, and soon."""
         partial = has_filters(replica) and has_filters(self.first) is False
-        if partial or needs_long_to_apply(replica, self._source_of(replica), self.policy):
+        strands_more = self.choice.field.stranded_count(replica) > self.choice.field.stranded_count(self.first)
+        if partial or strands_more or needs_long_to_apply(replica, self._source_of(replica), self.policy):
             return False
         return not self.why_not(replica) and why_banned(replica, self.policy) is None
 

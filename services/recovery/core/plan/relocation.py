@@ -23,7 +23,6 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.plan.candidate import choose_candidate, ranked, why_banned, why_diverged, why_no_source
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.positions import Held, executed, held, missing, received, received_position, union
@@ -122,7 +121,7 @@ def plan_moves(
     ]
     return situation.plan(
         successor,
-        [*steps, Step(0, StepKind.VERIFY)],
+        steps,
         NO_LOSS,
         candidates=ranked(tuple(listed.values())),
         lost_replicas=tuple(sorted(each.key for each in lost)),

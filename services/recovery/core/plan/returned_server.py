@@ -15,7 +15,7 @@ other servers of the cluster is consistent with that.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -33,12 +33,14 @@ from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, PersistReadOnly, SetReadOnly
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.positions import executed, missing, purged, salvage, unapplied
+from services.recovery.core.plan.positions import executed, missing, purged
 from services.recovery.core.plan.replicate_from import why_not_replicate_from
 from services.recovery.core.plan.situation import Situation, instance_of, silence
 from services.recovery.core.plan.steps import fence_step
+from services.recovery.core.safety.loss import flushes_each_commit
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.instance import LOST_IN_RECOVERY, Instance
 from services.shared.topology.key import InstanceKey
@@ -81,34 +83,20 @@ def _why_not_now(former: Instance, present: Instance | None, situation: Situatio
             PlanRefusal.NOT_SUPPORTED,
             f"{former.key} has several replication channels: re-point the right one by hand",
         )
-    only_received = _only_received(former, present)
-    if only_received:
-        return PlanRefusal.QUARANTINED, only_received
+    for source in former.sources:
+        if only_copy := why_only_copy(former, source, [present]):
+            return PlanRefusal.QUARANTINED, only_copy
     objection = why_not_replicate_from(former, present, situation.policy)
     if objection:
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{former.key} cannot replicate from {present.key}: {objection}"
     return None
 
 
-def _only_received(former: Instance, present: Instance) -> str:
-    """Return why a replica must keep its source: its relay log may have the only copy of transactions."""
-    has = executed(present)
-    for source in former.sources:
-        left = unapplied(former, source)
-        lacked = missing(left, has) if left is not None and has is not None and type(left) is type(has) else None
-        if lacked:
-            return (
-                f"the relay log of {former.key} has {lacked}, which it has not applied and {present.key} lacks; "
-                f"a new source would delete it, so let it apply them first: {'; '.join(salvage(former, source))}"
-            )
-    return ""
-
-
 def _without_extra(situation: Situation, former: Instance, present: Instance) -> FailoverPlan:
     gone, has = purged(present), executed(former)
     lacks = missing(gone, has) if gone is not None and has is not None else gone
     if not lacks:
-        return _of(situation, (*_attach(former, present),), "it has no errant transactions")
+        return _of(situation, [_attach(former, present)], "it has no errant transactions")
     if situation.policy.rejoin_extra is RejoinExtra.CLONE:
         return _clone(situation, former, present, ExtraTransactions())
     reason = (
@@ -146,9 +134,9 @@ def _with_extra(situation: Situation, former: Instance, present: Instance, extra
             return refused(situation, (), PlanRefusal.QUARANTINED, reason)
 
 
-def _attach(former: Instance, present: Instance) -> tuple[Step, ...]:
+def _attach(former: Instance, present: Instance) -> Step:
     sent = statements.attach_shown(former, present.key)
-    return fence_step(former), step_on(former, StepKind.ATTACH, sent, source=present.key)
+    return step_on(former, StepKind.ATTACH, sent, source=present.key)
 
 
 def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> FailoverPlan:
@@ -161,8 +149,8 @@ def _inject(situation: Situation, former: Instance, present: Instance, extra: Gt
     sent = map(InjectEmpty, extra.each())
     inject = step_on(present, StepKind.INJECT, sent)
     proof = f"{extra} were never acknowledged; {former.key} keeps their changes, which no other server has"
-    fence, attach = _attach(former, present)
-    return _of(situation, (fence, inject, attach), proof)
+    attach = _attach(former, present)
+    return _of(situation, (inject, attach), proof)
 
 
 def _clone(situation: Situation, former: Instance, present: Instance, given_up: ExtraTransactions) -> FailoverPlan:
@@ -173,12 +161,14 @@ def _clone(situation: Situation, former: Instance, present: Instance, given_up: 
     if donor is None:
         reason = f"no healthy instance with the version of {former.key} ({former.version}) can be the clone donor"
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
-    fence, attach = _attach(former, present)
+    attach = _attach(former, present)
     clone = step_on(former, StepKind.CLONE, statements.clone(donor.key), source=donor.key)
     gone = f"{given_up.never_acknowledged} were never acknowledged; " if given_up.never_acknowledged else ""
     attach = replace(attach, operations=(*attach.operations, PersistReadOnly(False)))
     return _of(
-        situation, (fence, clone, fence, attach), f"{gone}all data of {former.key} is replaced by a copy of {donor.key}"
+        situation,
+        (clone, fence_step(former), attach),
+        f"{gone}all data of {former.key} is replaced by a copy of {donor.key}",
     )
 
 
@@ -200,8 +190,8 @@ def _may_donate(donor: Instance, former: Instance) -> bool:
 
 def _of(situation: Situation, steps: Sequence[Step], proof: str) -> FailoverPlan:
     assert situation.target is not None
-    verify, loss = Step(0, StepKind.VERIFY, situation.target), Loss(LossState.PROVEN_NONE, proof=proof)
-    return situation.plan(situation.target, (*steps, verify), loss, followers=(situation.failed,))
+    loss = Loss(LossState.PROVEN_NONE, proof=proof)
+    return situation.plan(situation.target, steps, loss, followers=(situation.failed,))
 
 
 def plan_writable(situation: Situation) -> FailoverPlan:
@@ -214,54 +204,24 @@ def plan_writable(situation: Situation) -> FailoverPlan:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
     if primary.read_only is not True:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
-    doubt = next(doubts(primary, situation.snapshot), "")
+    doubt = why_role_moved(situation)
     if doubt:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, doubt)
     writable = step_on(primary, StepKind.MAKE_WRITABLE, (SetReadOnly(False),))
     loss = _loss(primary) if restarted else NO_PROMOTION
-    return situation.plan(primary.key, (writable, Step(0, StepKind.VERIFY, primary.key)), loss)
+    return situation.plan(primary.key, [writable], loss)
 
 
-def doubts(primary: Instance, snapshot: TopologySnapshot) -> Iterator[str]:
-    """Yield reasons why a read-only server may no longer be the primary of its cluster; none: it is.
-
-    Unreachable servers do not count: a dead replica must not keep the primary read-only.
-    """
+def why_role_moved(situation: Situation) -> str:
+    """Return why a read-only server no longer has the role of the primary; empty if it has."""
+    primary = situation.primary
     if primary.sources:
-        yield f"{primary.key} replicates from {primary.sources[0]}"
-    others = [
-        each
-        for each in snapshot.members(primary.cluster_id)
-        if each.server_uuid != primary.server_uuid and each.reading.last_check_valid
-    ]
-    for each in others:
-        if each.takes_writes:
-            yield f"{each.key} is writable"
-        lacking = _lacking(primary, each)
-        if lacking:
-            yield f"{each.key} has {lacking}, which {primary.key} lacks"
-    tops = {_top_of(each.key, snapshot) for each in others if each.sources}
+        return f"{primary.key} replicates from {primary.sources[0]}"
+    replicas = (member for member in situation.cluster if member.sources and member.reading.last_check_valid)
+    tops = {_top_of(replica.key, situation.snapshot) for replica in replicas}
     if tops and primary.key not in tops:
-        yield f"the replicas of its cluster replicate from {', '.join(map(str, sorted(tops)))}"
-
-
-def _lacking(primary: Instance, other: Instance) -> str:
-    """Return transactions that another server has and the primary lacks, except those written there.
-
-    Errant transactions of a former primary or a misdirected client are recorded elsewhere, and do not affect which
-    server is the primary.
-    """
-    has = executed(other)
-    if isinstance(has, MysqlGtidSet):
-        others = str(has.without_uuids([other.server_uuid]))
-    elif isinstance(has, MariadbGtidSet):
-        others = str(has.without_servers([other.server_id]))
-    else:
-        return "transactions that are not known"
-    if not others:
-        return ""
-    extra = extra_of(replace(other, executed_gtid_set=others), primary)
-    return "transactions that cannot be compared" if extra is None else str(extra)
+        return f"the replicas of its cluster replicate from {', '.join(map(str, sorted(tops)))}"
+    return ""
 
 
 def _top_of(key: InstanceKey, snapshot: TopologySnapshot) -> InstanceKey:
@@ -276,8 +236,7 @@ def _top_of(key: InstanceKey, snapshot: TopologySnapshot) -> InstanceKey:
 
 def _loss(primary: Instance) -> Loss:
     """Return what the restart may have lost: without a flush at each commit, the last transactions may be gone."""
-    settings = primary.settings
-    if settings is not None and (settings.sync_binlog, settings.flush_log_at_commit) == (1, 1):
+    if flushes_each_commit(primary):
         return Loss(
             LossState.PROVEN_NONE, "", "it flushes each commit, and no other server has transactions that it lacks"
         )

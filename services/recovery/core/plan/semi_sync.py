@@ -13,11 +13,10 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.operations import ReleaseCommits
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.situation import Situation, silence
-from services.recovery.core.plan.steps import preflight_steps
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
@@ -102,8 +101,7 @@ def _why_excluded(replica: Instance) -> tuple[Refusal, str] | None:
 
 def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: Sequence[Instance]) -> FailoverPlan:
     # Enable before disabling: in the other order the primary could wait without any acknowledging replica.
-    steps = list(preflight_steps(situation.primary, situation.replicas))
-    steps += [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, True)) for each in switched_on]
+    steps = [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, True)) for each in switched_on]
     steps += [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, False)) for each in switched_off]
     if switched_on and situation.kind is RecoveryKind.LOCKED_SEMI_SYNC:
         steps.append(step_on(situation.primary, StepKind.SEMI_SYNC, (ReleaseCommits(),)))
@@ -112,4 +110,4 @@ def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: S
         word = "on" if replica in switched_on else "off" if replica in switched_off else "unchanged"
         reason = f"semi-synchronous replication: {word}"
         entries.append(PromotionCandidate.of(replica.key, _why_excluded(replica), reason))
-    return situation.plan(situation.failed, [*steps, Step(0, StepKind.VERIFY)], NO_PROMOTION, candidates=tuple(entries))
+    return situation.plan(situation.failed, steps, NO_PROMOTION, candidates=tuple(entries))

@@ -8,13 +8,16 @@ others.
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
+from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, Loss
 from services.recovery.core.model.step import RecoveryKind, Step, numbered
+from services.recovery.core.plan.positions import executed, has_own_transactions
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ThreadState
@@ -85,48 +88,6 @@ def is_current(instance: Instance, failed: Instance | None, now: datetime) -> bo
     return seen is not None and suspicion is not None and seen >= max(suspicion.begin_time, now - _FRESH)
 
 
-_SLOW: Final = timedelta(seconds=1)
-"""A healthy replica stops receiving within 10 ms."""
-_NEW: Final = timedelta(days=1)
-
-
-def why_slow(_: Instance, took: timedelta | None, now: datetime) -> str:
-    """Return why a replica is suspected to delay a failover, by the time that its freeze took; empty = it is not."""
-    return f"it needed {took.total_seconds():.1f} s to stop receiving" if took is not None and took >= _SLOW else ""
-
-
-def why_doubtful(replica: Instance, took: timedelta | None, now: datetime) -> str:
-    """Return why a server that claims to be a replica may not be one; empty = there is no doubt."""
-    first = replica.first_seen_time
-    new = first is not None and now - first < _NEW
-    return why_slow(replica, took, now) or (f"it was first seen at {first:%H:%M} UTC" if new else "")
-
-
-def overdue_replicas(situation: Situation) -> frozenset[InstanceKey]:
-    """Return the replicas that have not reported the end of the failed primary's process, although others have.
-
-    A replica loses its connection within 10 ms. One that was not read since, or reports that it still receives, is
-    hostile, or too busy to be a good primary. If the primary waited for acknowledgements, this replica may be the only
-    one that has an acknowledged transaction: then it is not overdue.
-    """
-    primary, failed = situation.primary, situation.failed
-    valid = [each for each in situation.direct_replicas if each.reading.last_check_valid]
-    states = {each.key: [channel for channel in each.channels if channel.source == failed] for each in valid}
-    ended = primary.suspicion is not None and primary.suspicion.nothing_listens
-    lost = (
-        each.io_state is ThreadState.CONNECTING or each.io_errno for channels in states.values() for each in channels
-    )
-    if not ended or not any(lost):
-        return frozenset()
-    return frozenset(
-        each.key
-        for each in valid
-        if any(channel.io_state is ThreadState.ON for channel in states[each.key])
-        and not (primary.semi_sync.source_enabled and each.semi_sync.replica_enabled)
-    )
-
-
-_FAILED: Final = "it failed during this recovery"
 _WAS_DEAD: Final = "it was dead when this recovery began"
 _FORCED: Final = (RecoveryKind.FORCED_FAILOVER, RecoveryKind.FORCED_TAKEOVER)
 
@@ -139,8 +100,12 @@ class Situation:
         failed: The instance that failed, or, for a switchover, the primary.
         any_target: A switchover without a named target may choose the best replica.
         start_replication: After a switchover the old primary replicates from the new one.
-        fenced: Executed set of the failed primary, read after it was made read-only; None when it was not reached.
-        excluded: Replicas that died during this recovery, or could not be promoted.
+        automatic: No operator has requested the recovery.
+        fence: The result of the attempt to make the failed primary read-only; None: there was none.
+        ended: Servers whose port refused a connection during this recovery.
+        maybe_promoted: Servers whose promotion by this recovery has no known result.
+        former_primaries: Servers that were replaced earlier, by the directory; None: the cluster is not in it.
+        excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
         passed_over: Replicas chosen instead of the most advanced one that did not catch up with it.
@@ -156,8 +121,12 @@ class Situation:
     target: InstanceKey | None = None
     any_target: bool = False
     start_replication: bool = True
-    fenced: GtidSet | None = None
-    excluded: frozenset[InstanceKey] = frozenset()
+    automatic: bool = False
+    fence: StepResult | None = None
+    ended: frozenset[InstanceKey] = frozenset()
+    maybe_promoted: frozenset[InstanceKey] = frozenset()
+    former_primaries: frozenset[InstanceKey] | None = None
+    excluded: Mapping[InstanceKey, str] = field(default_factory=dict)
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
     passed_over: frozenset[InstanceKey] = frozenset()
     extra: ExtraTransactions | None = None
@@ -165,13 +134,51 @@ class Situation:
     between: frozenset[InstanceKey] | None = None
 
     @property
-    def has_begun(self) -> bool:
-        """Whether this recovery has already fenced the failed primary and frozen its replicas."""
-        return self.between is not None
-
-    @property
     def primary(self) -> Instance:
         return instance_of(self.snapshot, self.failed)
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether an operator has declared the primary failed."""
+        return self.kind in _FORCED
+
+    @property
+    def is_fenced(self) -> bool:
+        return self.fence is not None and self.fence.done
+
+    @property
+    def refused_fence(self) -> bool:
+        """Whether the primary has refused a login or a statement of its fence, which proves that it is alive."""
+        return isinstance(self.fence, FenceResult) and self.fence.refused
+
+    @property
+    def fenced(self) -> GtidSet | None:
+        """The final transactions of the primary; None: it was not read after a fence that binds every account."""
+        fence = self.fence
+        return (
+            executed(fence.reading)
+            if isinstance(fence, FenceResult) and fence.reading and not fence.still_written
+            else None
+        )
+
+    @property
+    def primary_has_ended(self) -> bool:
+        """Whether the process of the primary is known to have ended, or a fencing hook has isolated it."""
+        by_hook = self.is_fenced and not isinstance(self.fence, FenceResult)
+        return by_hook or self.failed in self.ended or self.primary.reading.error_number == errno.ECONNREFUSED
+
+    @property
+    def cluster(self) -> tuple[Instance, ...]:
+        """All members of the cluster as last read, by endpoint, whatever has happened to their channels."""
+        cluster_id = self.cluster_id
+        members = self.snapshot.members(cluster_id) if cluster_id else self.snapshot.direct_replicas(self.failed)
+        by_key = {member.key: member for member in (*members, self.primary)}
+        return tuple(by_key[key] for key in sorted(by_key))
+
+    def acts_as_primary(self, server: Instance) -> bool:
+        """Return whether a server has no channel, or has stopped replication and transactions of its own."""
+        is_stopped = all(channel.sql_state is ThreadState.OFF for channel in server.channels)
+        return not server.channels_in_use or (is_stopped and has_own_transactions(server, self.primary))
 
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:
@@ -193,20 +200,12 @@ class Situation:
     def _between(self) -> frozenset[InstanceKey]:
         if self.between is not None:
             return self.between
-        return dead_between(self.snapshot, self.failed) if self.descendants_may_take_over else frozenset()
-
-    @property
-    def descendants_may_take_over(self) -> bool:
-        """Whether a surviving descendant may be promoted that never replicated directly from the failed primary.
-
-        No surviving server has seen the failure: the primary and its replicas may be healthy but isolated together. So
-        an operator must confirm that it is dead.
-        """
-        return self.kind in _FORCED
+        # No descendant has seen the failure: the primary and its replicas may be healthy, but isolated together.
+        return dead_between(self.snapshot, self.failed) if self.is_forced else frozenset()
 
     def _as_it_counts(self, replica: Instance) -> Instance:
         if replica.key in self.excluded:
-            return unreadable(replica, _FAILED)
+            return unreadable(replica, self.excluded[replica.key])
         returned = replica.reading.last_check_valid and replica.key in (self.between or ())
         return unreadable(replica, _WAS_DEAD) if returned else replica
 
@@ -219,5 +218,6 @@ class Situation:
 
     @property
     def cluster_id(self) -> str:
-        known = (self.primary, *self.replicas)
-        return next((each.cluster_id for each in known if each.cluster_id), "")
+        return self.primary.cluster_id or next(
+            (replica.cluster_id for replica in self.replicas if replica.cluster_id), ""
+        )

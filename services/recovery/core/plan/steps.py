@@ -28,8 +28,7 @@ from services.recovery.core.operations import (
     undo_of,
 )
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from, kept
-from services.recovery.core.plan.promotion_choice import PromotionChoice
-from services.recovery.core.plan.situation import Situation, read_from
+from services.recovery.core.plan.situation import read_from
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel
@@ -86,12 +85,6 @@ def lock_out_step(failed: Instance) -> Step:
     return step_on(failed, StepKind.LOCK_OUT, statements.make_read_only(failed)[:1], outcome=outcome)
 
 
-def _planned_fence(situation: Situation) -> Step:
-    """Return the fence for a plan, with its effect on the promotion if policy requires it."""
-    outcome = "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
-    return replace(fence_step(situation.primary), outcome=outcome if situation.policy.fence_required else "")
-
-
 def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:
     return tuple(Step(0, StepKind.PREFLIGHT, each.key) for each in (primary, *replicas))
 
@@ -136,24 +129,6 @@ def unstarted_step(primary: Instance, target: Instance, *, by_position: bool) ->
     if dialect_of(primary).mariadb:
         return replace(step, operations=(*step.operations, SetReadLock(False)))
     return step if by_position else None
-
-
-def semi_sync_steps(
-    primary: Instance, successor: Instance, followers: Sequence[Instance], *, stands_still: bool = False
-) -> list[Step]:
-    """Return the steps that make a new primary wait for acknowledgements if the old one did.
-
-    Args:
-        followers: Its replicas: with too few acknowledging ones, each commit would wait until the timeout.
-        stands_still: The old primary is a healthy replica that is not started, and gets a separate step.
-    """
-    swapped = statements.swap_semi_sync(primary, successor) if stands_still else ()
-    steps = [step_on(primary, StepKind.SEMI_SYNC, swapped)] if swapped else []
-    waits, ready = waits_for(primary), sum(bool(each.semi_sync.replica_enabled) for each in followers)
-    operations = how_to_protect(waits, successor, ready)
-    if operations:
-        steps.append(step_on(successor, StepKind.SEMI_SYNC, operations))
-    return steps
 
 
 def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Step, ...]:
@@ -239,37 +214,6 @@ def restore_steps(taken: Sequence[Step]) -> tuple[Step, ...]:
         undos = dict.fromkeys(step.undo for step in steps)  # A repeated step is undone once.
         restores.append(Step(0, StepKind.RESTORE, key, tuple(chain(*undos)), dialect=steps[0].dialect))
     return tuple(restores)
-
-
-def promotion_steps(situation: Situation, promotion_choice: PromotionChoice) -> tuple[Step, ...]:
-    failed, successor, interim = situation.failed, promotion_choice.successor, promotion_choice.interim
-    by_key = {member.key: member for member in situation.members}
-    source_of = {key: read_from(member, failed) for key, member in by_key.items()}
-    followers = [by_key[key] for key, source in promotion_choice.sources.items() if source == successor.key]
-    fetches = by_key.get(successor.key, successor)
-    catch_up = (catch_up_step(fetches, read_from(fetches, failed), interim.key),) if interim is not None else ()
-    promote = promote_step(successor, situation.primary, interim.key if interim is not None else None)
-    return (
-        _planned_fence(situation),
-        *freeze_steps(situation.members, failed),
-        Step(0, StepKind.CHOOSE),
-        drain_step(promotion_choice.first),
-        *catch_up,
-        with_events(promote, successor, situation.primary, situation.policy),
-        Step(0, StepKind.PUBLISH, successor.key),
-        *(
-            repoint_step(by_key[key], source_of[key], source, successor.key)
-            for key, source in sorted(promotion_choice.sources.items())
-        ),
-        *end_downtime_steps(successor),
-        *semi_sync_steps(situation.primary, successor, followers),
-        *(
-            step
-            for key in sorted(promotion_choice.lost)
-            for step in lost_steps((by_key[key],), source_of[key], situation.policy)
-        ),
-        Step(0, StepKind.VERIFY),
-    )
 
 
 TYPICAL: Final = {

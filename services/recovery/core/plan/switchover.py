@@ -18,10 +18,8 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.candidate import (
-    AHEAD,
-    ELSEWHERE,
     Choice,
     choose_candidate,
     ranked,
@@ -35,21 +33,6 @@ from services.recovery.core.plan.positions import applied_all, by_position, chan
 from services.recovery.core.plan.promotion_choice import veto
 from services.recovery.core.plan.replicate_from import configured_delay, why_not_replicate_from
 from services.recovery.core.plan.situation import Situation, instance_of
-from services.recovery.core.plan.steps import (
-    TYPICAL,
-    await_step,
-    block_step,
-    demote_step,
-    end_downtime_steps,
-    follow_step,
-    lost_steps,
-    preflight_steps,
-    promote_step,
-    repoint_step,
-    semi_sync_steps,
-    unstarted_step,
-    with_events,
-)
 from services.shared.topology.instance import Instance
 
 NO_LOSS = Loss(
@@ -98,20 +81,18 @@ def plan_forced(situation: Situation) -> FailoverPlan:
 
     The lag of a replica does not matter here: the failover waits until it has caught up, and nothing is lost.
     """
-    obstacle = why_no_primary(situation)
-    if obstacle is None and situation.kind is RecoveryKind.FORCED_TAKEOVER:
-        obstacle = _why_no_takeover(situation)
-    if obstacle is not None:
-        choice = choose_candidate(situation.primary, situation.replicas, situation.policy)
-        return refused(situation, choice.candidates, *obstacle)
     patient = replace(situation.policy, fail_promotion_on_lag=None, fail_promotion_if_applier_behind=False)
     return plan_failover(replace(situation, policy=patient))
 
 
-def _why_no_takeover(situation: Situation) -> Obstacle | None:
+def why_not_forced(situation: Situation) -> Obstacle | None:
+    """Return why a requested failover is refused before it changes anything; None if it is not."""
+    obstacle = why_no_primary(situation)
+    if obstacle is not None or situation.kind is not RecoveryKind.FORCED_TAKEOVER:
+        return obstacle
     if situation.target is None:
         return PlanRefusal.TARGET_NOT_INDICATED, "name the replica to promote"
-    if situation.primary.read_only and not situation.has_begun:
+    if situation.primary.read_only:
         return PlanRefusal.PRIMARY_READ_ONLY, f"{situation.failed} is already read-only"
     return None
 
@@ -220,17 +201,11 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named
 def _siblings(situation: Situation, choice: Choice, target: Instance) -> dict[str, list[tuple[Instance, str]]]:
     """Return the siblings that can replicate from the target, and those that cannot, with the reason."""
     fates = [
-        (each, _why_not_follow(each, target, choice) or _why_not_there(situation, choice, each))
+        (each, why_lost(each, target, choice.field, caught_up=True) or _why_not_there(situation, choice, each))
         for each in situation.replicas
         if each is not target
     ]
     return {"follow": [fate for fate in fates if not fate[1]], "stay": [fate for fate in fates if fate[1]]}
-
-
-def _why_not_follow(replica: Instance, target: Instance, choice: Choice) -> str:
-    """Return why a sibling cannot replicate from the target after the target has caught up with the primary."""
-    why = why_lost(replica, target, choice.field)
-    return "" if why.startswith((AHEAD, ELSEWHERE)) else why
 
 
 def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> str:
@@ -267,35 +242,15 @@ def _plan(situation: Situation, choice: Choice, target: Instance) -> FailoverPla
     siblings = _siblings(situation, choice, target)
     back = why_not_replicate_from(primary, target, situation.policy, promoted=True)
     returns = situation.start_replication and not back
-    positions = by_position(target, failed)
     followers = sorted(each.key for each, _ in siblings["follow"])
     lost = [*(each for each, _ in siblings["stay"]), *([primary] if back else [])]
-    unstarted = unstarted_step(primary, target, by_position=positions)
-    steps = (
-        *preflight_steps(primary, situation.replicas),
-        await_step(target, failed),
-        demote_step(primary, target),
-        block_step(primary),
-        await_step(target, failed),
-        with_events(promote_step(target, primary), target, primary, situation.policy),
-        Step(0, StepKind.PUBLISH, target.key),
-        *(repoint_step(each, failed, target.key, target.key) for each, _ in siblings["follow"]),
-        *((follow_step(primary, target, by_position=positions),) if returns else ()),
-        *((unstarted,) if unstarted is not None and not returns and not back else ()),
-        *end_downtime_steps(target),
-        *semi_sync_steps(primary, target, [each for each, _ in siblings["follow"]], stands_still=not returns),
-        *lost_steps(lost, failed, situation.policy),
-        Step(0, StepKind.VERIFY),
-    )
-    kinds = {step.kind for step in steps} - {StepKind.PREFLIGHT}
     return situation.plan(
         target.key,
-        steps,
+        (),
         NO_LOSS,
         candidates=_listed(choice, target),
         lost_replicas=tuple(sorted(each.key for each in lost)),
         followers=tuple(sorted([*followers, failed] if returns else followers)),
-        estimated_time=sum((time for kind, time in TYPICAL.items() if kind in kinds), timedelta()),
     )
 
 

@@ -12,11 +12,10 @@ from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import SetReadOnly, SkipEventGroup, StartReplica, StopReplica
-from services.recovery.core.workflows.machine import RecoveryMachine
-from services.recovery.core.workflows.workflow import Actions
+from services.recovery.core.operations import SkipEventGroup, StartReplica, StopReplica
+from services.recovery.core.procedures.machine import Actions, RecoveryMachine
 from services.recovery.messages.convert import change_to_proto, recovery_from_proto, recovery_to_proto
-from tests.support.recovery.topologies import CLUSTER, NOW, key, primary, replica, snapshot
+from tests.support.recovery.topologies import CLUSTER, NOW, key, primary, snapshot
 
 SNAPSHOT = snapshot(primary())
 
@@ -114,19 +113,6 @@ def test_lanes_are_carried_through_side_by_side() -> None:
     done = carried(recovery_of(step(1), step(2), step(3, lane=2)), servers)
     assert (done.state, state_of(done)) == (RecoveryState.SUCCEEDED, "SUCCEEDED")
     assert servers.sent == ["do 1", "do 3", "do 2"]
-
-
-@pytest.mark.parametrize("writable", [True, False])
-def test_next_leader_makes_no_second_server_writable(writable: bool) -> None:
-    opened = replace(step(1), operations=(SetReadOnly(False),))
-    machine, other = RecoveryMachine(recovery_of(opened)), replica("other", read_only=not writable)
-    machine.start(SNAPSHOT, NOW)
-    resumed = RecoveryMachine(machine.recovery)
-    commands = resumed.resume(snapshot(replica("a"), other), NOW).commands
-    assert [each.step.kind for each in commands] == [StepKind.UNDO if writable else StepKind.CHANGE]
-    assert resumed.recovery.cancelled_by == (
-        f"the next leader, because {other.key} is writable now" if writable else ""
-    )
 
 
 def test_failed_step_and_those_before_it_are_undone_in_reverse() -> None:

@@ -227,12 +227,12 @@ REFUSED = [
         planned(
             K.SET_READ_ONLY,
             replace(ALIVE, read_only=True),
-            running(channels=(), reading=UNREADABLE),
+            running(channels=(), reading=UNREADABLE, read_only=False),
             of="p",
             read_only=False,
         ),
         R.SECOND_WRITER,
-        id="a former primary does not respond",
+        id="a writable server does not respond",
     ),
     pytest.param(
         planned(

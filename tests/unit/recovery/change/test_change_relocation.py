@@ -226,7 +226,8 @@ def test_relay_log_with_the_last_copy_of_a_transaction_is_not_deleted(kind: Chan
     refused = planned(primary(), behind, running("b"), kind=kind, target=target)
     assert refused.refusal is ChangeRefusal.RELAY_LOG_NEEDED
     assert f"{uuid(1)}:101-110" in refused.refusal_reason
-    assert planned(ALIVE, behind, running("b"), kind=kind, target=target).refusal is None, "its source has it"
+    source = replace(ALIVE, executed_gtid_set=gtids(110))
+    assert planned(source, behind, running("b"), kind=kind, target=target).refusal is None, "its source has it"
     assert planned(primary(), behind, running("b", 110), kind=kind, target=target).refusal is None, "a sibling has it"
 
 

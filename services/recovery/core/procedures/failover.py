@@ -1,0 +1,192 @@
+"""The failover: replaces a primary that has failed, or that an operator has declared failed. Pure.
+
+    fence + freeze -> choose -> drain -> catch up -> promote -> publish -> re-point -> verify
+
+The guards (`docs/safety.md`) are checked with new readings right before the promotion. The procedure only removes what
+they would object to. Whenever a candidate fails or a guard objects, it starts again from the top with what it knows by
+then. Any failure before the promotion is rolled back.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
+from services.recovery.core.model.plan import CandidateVerdict, FailoverPlan, PlanRefusal
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.plan.failover import plan_adoption
+from services.recovery.core.plan.planning import decide
+from services.recovery.core.plan.positions import applied_all, missing, received
+from services.recovery.core.plan.situation import Situation
+from services.recovery.core.plan.steps import (
+    catch_up_step,
+    drain_step,
+    fence_step,
+    freeze_steps,
+    lock_out_step,
+)
+from services.recovery.core.plan.switchover import why_not_forced
+from services.recovery.core.procedures.promotion import (
+    choose,
+    complete_promotion,
+    promotion_step,
+    require_single_writer,
+    stop_other_writers,
+    with_rollback,
+)
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.shared.registry.policy import LossRule
+from services.shared.topology.key import InstanceKey
+
+DEADLINE: Final = timedelta(minutes=5)
+"""How long a failover waits for appliers that make progress while another replica could be promoted, if policy puts
+availability first."""
+FENCERS_HOLD: Final = timedelta(seconds=30)
+"""The hold of a fence that may call fencing hooks."""
+
+
+@dataclass
+class Setbacks:
+    """What has failed so far; the fields are those of `Situation`. Each round adds to it, so the failover ends."""
+
+    excluded: dict[InstanceKey, str] = field(default_factory=dict)
+    stuck: dict[InstanceKey, str] = field(default_factory=dict)
+    passed_over: set[InstanceKey] = field(default_factory=set)
+    objection_count: int = 0
+
+    def __str__(self) -> str:
+        return "".join(f"{key}: {why}; " for key, why in (self.stuck | self.excluded).items())
+
+
+def failover(run: Run) -> Procedure[None]:
+    """Promote the best replica and make the others replicate from it, or roll back."""
+    promoted = yield from with_rollback(run, _promote_best_replica(run))
+    fenced = run.is_done(StepKind.FENCE, run.recovery.failed)
+    if not fenced and run.recovery.last_step(StepKind.LOCK_OUT) is None:
+        run.record(lock_out_step(run.old_primary))
+    yield from complete_promotion(run, promoted)
+
+
+def _promote_best_replica(run: Run) -> Procedure[StepResult]:
+    setbacks = Setbacks()
+    # The choice of a former leader stands: it may already have promoted that replica.
+    promoted = (yield from _promote(run, setbacks)) if run.is_done(StepKind.CHOOSE) else None
+    while promoted is None:
+        # 1. Stop all movement, so that positions can be compared.
+        yield from _fence_and_freeze(run)
+
+        # 2. A replica that an operator has promoted is the only candidate. All other servers are read-only.
+        plan = plan_adoption(_situation(run, setbacks))
+        yield from stop_other_writers(run, besides=plan.chosen if plan else None)
+        require_single_writer(run, plan.chosen if plan else None)
+
+        # 3. A primary that answered its fence still has every transaction, so none need be lost.
+        if plan is None and run.situation().fenced is not None:
+            yield from _fetch_from_old_primary(run, setbacks)
+
+        # 4. Choose, and state the loss. Policy may refuse it.
+        plan = plan or decide(_situation(run, setbacks))
+        _require_no_needless_loss(run, plan, setbacks)
+        choose(run, plan if plan.chosen else replace(plan, refusal_reason=f"{setbacks}{plan.refusal_reason}"))
+
+        # 5. Let the candidate apply everything, and make it writable.
+        promoted = yield from _promote(run, setbacks)
+    return promoted
+
+
+def _fence_and_freeze(run: Run) -> Procedure[None]:
+    """Fence the old primary, and stop the replicas from receiving; in later rounds, only those that came back."""
+    situation, primary, is_first_round = run.situation(), run.old_primary, run.fence is None
+    has_begun = run.recovery.last_step(StepKind.FENCE, primary.key) is not None
+    if situation.is_forced and not has_begun and (obstacle := why_not_forced(situation)):
+        raise Abort(obstacle[1], obstacle[0])
+    was_stopped = not situation.is_forced or run.is_done(StepKind.FENCE, primary.key)
+    if has_begun and was_stopped and primary.takes_writes:
+        raise Abort(f"{primary.key} takes writes again, and no replica was promoted")
+
+    frozen = {step.instance for step in run.recovery.steps if step.kind is StepKind.FREEZE and not is_first_round}
+    steps = [*freeze_steps([replica for replica in situation.members if replica.key not in frozen], primary.key)]
+    if is_first_round or (primary.reading.last_check_valid and not situation.is_fenced):
+        steps.insert(0, replace(fence_step(primary), hold=FENCERS_HOLD if run.policy.fence_required else None))
+    yield Together(steps)
+
+
+def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
+    """Let the most advanced candidate receive what only the fenced primary has."""
+    situation = _situation(run, setbacks)
+    plan = decide(
+        replace(situation, policy=replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST), automatic=False)
+    )
+    if plan.chosen is None:
+        return
+    replica = run.server(plan.interim or plan.chosen)
+    wanted, has = situation.fenced, received(replica, situation.failed)
+    if wanted is None or has is None or type(has) is not type(wanted) or not missing(wanted, has):
+        return
+    if situation.failed in replica.sources and (yield from execute(drain_step(replica), target=str(has))).done:
+        yield from execute(
+            replace(catch_up_step(replica, situation.failed, situation.failed), undo=()), target=str(wanted)
+        )
+        yield Together(freeze_steps([replica], situation.failed))
+
+
+def _require_no_needless_loss(run: Run, plan: FailoverPlan, setbacks: Setbacks) -> None:
+    """Keep a primary that was serving rather than lose its transactions; only an operator's first choice may."""
+    fence = run.recovery.last_step(StepKind.FENCE, run.recovery.failed)
+    can_continue = fence is not None and bool(fence.undo) and run.old_primary.reading.last_check_valid
+    if can_continue and plan.loss.gtid_set and (str(setbacks) or not run.situation().is_forced):
+        raise Abort(
+            f"{setbacks}{plan.chosen} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
+        )
+
+
+def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
+    """Promote the chosen replica; return None, and add the reason to the setbacks, if that fails."""
+    successor, interim = run.successor, run.recovery.interim
+    promote = promotion_step(run, run.old_primary)
+
+    if successor.sources and not (
+        successor.takes_writes and not interim and applied_all(successor, successor.sources[0])
+    ):
+        # The most advanced replica applies its relay log. A preferred one then fetches the rest from it.
+        first = run.server(interim) if interim else successor
+        fetch = catch_up_step(successor, run.recovery.source_before(successor.key), interim) if interim else None
+        drained = yield from execute(drain_step(first), then=fetch or promote, longest=_time_left(run))
+        if not drained.done:
+            failures = setbacks.stuck if run.server(first.key).reading.last_check_valid else setbacks.excluded
+            failures[first.key] = f"it did not apply its relay log: {drained.error}"
+            return None
+        if isinstance(drained, ApplierResult) and drained.landmark is not None:
+            run.update(landmark=drained.landmark)  # Once the server is writable, this position cannot be determined.
+        if fetch is not None and not (yield from execute(fetch)).done:
+            setbacks.passed_over.add(successor.key)
+            return None
+
+    promoted = yield from execute(promote)
+    if promoted.done:
+        return promoted
+    if not isinstance(promoted, GuardResult):
+        setbacks.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
+        return None
+    setbacks.objection_count += 1
+    if promoted.refusal is PlanRefusal.NOT_ENABLED or setbacks.objection_count > len(run.recovery.candidates):
+        raise Abort(promoted.error, promoted.refusal)
+    return None
+
+
+def _time_left(run: Run) -> timedelta | None:
+    """Return how long an applier that makes progress is waited for; None = until it has finished."""
+    has_alternative = any(candidate.verdict is CandidateVerdict.ELIGIBLE for candidate in run.recovery.candidates)
+    if not has_alternative or run.policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
+        return None
+    return max((run.recovery.start_time or run.now) + DEADLINE - run.now, run.drain_timeout)
+
+
+def _situation(run: Run, setbacks: Setbacks) -> Situation:
+    # Descendants of dead replicas are candidates only if they were frozen.
+    between = frozenset(step.source for step in run.recovery.steps if step.kind is StepKind.FREEZE and step.source)
+    return run.situation(
+        excluded=setbacks.excluded, stuck=setbacks.stuck, passed_over=frozenset(setbacks.passed_over), between=between
+    )

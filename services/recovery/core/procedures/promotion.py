@@ -1,0 +1,303 @@
+"""The parts that failovers and switchovers share: before a promotion, after it, and instead of it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from services.recovery.core import statements
+from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
+from services.recovery.core.model.plan import FailoverPlan, Loss, LossState, PlanRefusal
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.operations import EnableEvent, SetReadOnly, undo_of
+from services.recovery.core.plan.steps import (
+    end_downtime_steps,
+    follow_step,
+    how_to_protect,
+    lost_steps,
+    promote_step,
+    repoint_step,
+    restore_steps,
+    unstarted_step,
+    waits_for,
+    why_unprotected,
+    with_events,
+)
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.shared.registry.policy import LossRule
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_ATTEMPTS: Final = 10
+"""Attempts at a step that needs stopped replication, 8 s each. MariaDB 11.8 takes a minute to stop it while it
+connects to a host that has vanished (`slave_net_timeout`)."""
+
+
+def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedure[None]:
+    """Make replicas read-only that merely lack the setting. A server that acts as a primary is left to the guard."""
+    situation = run.situation()
+    writers = (run.server(writer.instance) for writer in possible_writers(situation, besides) if writer.waiver is None)
+    yield Together(
+        [
+            step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)])
+            for server in writers
+            if server.key != situation.failed and server.takes_writes and not situation.acts_as_primary(server)
+        ]
+    )
+
+
+def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
+    """Abort early if the single-writer guard would object later, by what is known now."""
+    if objection := why_second_writer(possible_writers(run.situation(), writer)):
+        raise Abort(objection, PlanRefusal.PRIMARY_NOT_UNIQUE)
+
+
+def choose(run: Run, plan: FailoverPlan) -> None:
+    """Record which replica is promoted and why, or abort if the plan is a refusal."""
+    run.update(
+        successor=plan.chosen,
+        successor_server_uuid=run.server(plan.chosen).server_uuid if plan.chosen else "",
+        interim=plan.interim,
+        loss=plan.loss,
+        lost_replicas=plan.lost_replicas,
+    )
+    reasons = {candidate.instance: candidate.reason for candidate in run.decide(plan).candidates}
+    run.record_choice(plan.chosen, reasons[run.successor.key])
+
+
+def promotion_step(run: Run, old_primary: Instance) -> Step:
+    """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
+    successor = run.successor
+    promote = with_events(
+        promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.policy
+    )
+    if run.policy.loss_rule is not LossRule.LOSSLESS:
+        return promote
+    protection = how_to_protect(run.recovery.semi_sync_source, successor, _acknowledging_count(run))
+    undo = undo_of(protection, successor)
+    return step_on(
+        successor,
+        StepKind.PROMOTE,
+        (*protection, *promote.operations),
+        undo=(*promote.undo, *undo),
+        source=promote.source,
+    )
+
+
+def with_rollback(run: Run, attempt: Procedure[StepResult]) -> Procedure[StepResult | None]:
+    """Run the steps up to a promotion, and return its result; None: a former leader has completed it.
+
+    Raises:
+        Abort: The attempt failed or was cancelled, and has been rolled back as far as that is safe.
+    """
+    if run.is_done(StepKind.PROMOTE):
+        return None
+    run.update(semi_sync_source=run.recovery.semi_sync_source or waits_for(run.old_primary))
+    try:
+        if run.recovery.error:  # A former leader has begun the rollback.
+            raise Abort(run.recovery.error)
+        return (yield from attempt)
+    except Abort as abort:
+        run.update(error=str(abort))
+        run.abort = abort
+        run.take_announced([])
+        outcome = yield from _roll_back(run)
+        raise Abort(f"{abort}{outcome}", abort.refusal) from None
+
+
+def _roll_back(run: Run) -> Procedure[str]:
+    """Undo the recorded steps, whichever leader ran them; return the outcome as an addition to the error."""
+    recovery = run.recovery
+    candidates = map(run.server, sorted(recovery.maybe_promoted))
+    in_doubt = [server.key for server in candidates if not (server.reading.last_check_valid and server.read_only)]
+    steps = [step for step in restore_steps(recovery.steps) if step.instance not in in_doubt and _is_ours(run, step)]
+    # A promotion that failed half-way may have left its server writable, which would keep the old primary read-only.
+    promotions = {
+        step.instance for step in recovery.steps if (step.kind, step.state) == (StepKind.PROMOTE, StepState.FAILED)
+    }
+    first, rest = (
+        [step for step in steps if step.instance in promotions],
+        [step for step in steps if step.instance not in promotions],
+    )
+    results = [*(yield Together(first))]
+    if not in_doubt and any(step.enables_writes for step in rest):
+        yield from stop_other_writers(run)
+    results += yield Together(rest)
+    problems = [
+        f"; {step.instance} could not be rolled back: {result.error or result.outcome}"
+        for step, result in zip((*first, *rest), results, strict=True)
+        if not result.done
+    ]
+    if in_doubt:
+        return (
+            f"{''.join(problems)}; {in_doubt[0]} may have been promoted: check which server is writable;"
+            f" if none is, `primacy recover {recovery.failed}` chooses a candidate again"
+        )
+    if problems:
+        return f"{''.join(problems)}; their steps list the statements that remain"
+    return "; all changes were rolled back" if steps else ""
+
+
+def _is_ours(run: Run, restore: Step) -> bool:
+    """Return whether a server is still as this recovery left it; an operator may have promoted or moved it since."""
+    assert restore.instance is not None
+    server, recovery = run.server(restore.instance), run.recovery
+    if server.key == recovery.failed:
+        return True
+    sources = {recovery.failed, *(step.source for step in recovery.steps if step.instance == server.key)}
+    return not sources.isdisjoint(server.sources) and not (
+        server.takes_writes and run.situation().acts_as_primary(server)
+    )
+
+
+def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]:
+    """Publish the new primary, make the other servers its replicas, and verify the result.
+
+    A replica that cannot be re-pointed is recorded as lost, and the recovery continues.
+    """
+    successor, old_primary = run.successor.key, run.recovery.failed
+
+    if not run.is_done(StepKind.PUBLISH):
+        published = yield from execute(Step(0, StepKind.PUBLISH, successor))
+        if isinstance(published, PublishResult):
+            run.update(epoch=published.epoch)
+
+    # Without GTID the old primary is last: its replicas must reach its final position, so its log must not grow.
+    last = [old_primary] if run.recovery.landmark is not None and old_primary in _followers(run) else []
+    yield from _repoint(run, [key for key in _followers(run) if key not in last])
+    yield from _repoint(run, last)
+
+    yield from _settle(run, list(_remaining_settings(run, promoted)))
+
+    is_unstarted = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication
+    former = run.old_primary if is_unstarted else None
+    verified = yield from execute(Step(0, StepKind.VERIFY, successor), followers=_followers(run), former=former)
+    _record_errant(run, verified)
+    run.end(*_verdict(run, verified))
+
+
+def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
+    """Return how a promotion has ended. "Succeeded" needs a verification that found every server as intended."""
+    recovery = run.recovery
+    if verified.reading is not None and not verified.reading.takes_writes:
+        return RecoveryState.FAILED, f"{recovery.successor} was promoted, but accepts no writes: {verified.error}"
+    if recovery.target not in (None, recovery.successor):
+        return (
+            RecoveryState.OTHER_PROMOTED,
+            f"{recovery.target} was requested, but {recovery.successor} was promoted instead",
+        )
+    semi_sync = recovery.last_step(StepKind.SEMI_SYNC)
+    is_protected = semi_sync is None or semi_sync.state in (StepState.DONE, StepState.SKIPPED)
+    if verified.done and is_protected and not recovery.lost_replicas:
+        return RecoveryState.SUCCEEDED, ""
+    return RecoveryState.SUCCEEDED_WITH_LOSSES, verified.error
+
+
+def _followers(run: Run) -> list[InstanceKey]:
+    """Return the servers that should replicate after the promotion, by endpoint."""
+    recovery = run.recovery
+    members = {candidate.instance for candidate in recovery.candidates}
+    if recovery.kind is RecoveryKind.SWITCHOVER and run.terms.start_replication:
+        members.add(recovery.failed)
+    return sorted(members - {*recovery.lost_replicas, recovery.successor})
+
+
+def _repoint(run: Run, replicas: Sequence[InstanceKey]) -> Procedure[None]:
+    recovery, successor = run.recovery, run.successor
+    yield from _settle(
+        run,
+        [
+            follow_step(run.server(key), successor, by_position=recovery.landmark is not None)
+            if key == recovery.failed
+            else repoint_step(
+                run.server(key), recovery.source_before(key), recovery.source_after(key) or successor.key, successor.key
+            )
+            for key in replicas
+        ],
+    )
+
+
+def _settle(run: Run, steps: Sequence[Step]) -> Procedure[None]:
+    """Run the steps that are not done yet, and repeat those that were postponed because replication had not stopped."""
+    steps = [step for step in steps if not run.is_done(step.kind, step.instance)]
+    for attempts_left in reversed(range(_ATTEMPTS)):
+        ended, steps = list(zip(steps, (yield Together(steps)), strict=True)), []
+        for step, result in ended:
+            _record_errant(run, result)
+            if result.state is StepState.SKIPPED and attempts_left and step.kind in (StepKind.REPOINT, StepKind.DETACH):
+                steps.append(step)
+            elif step.kind is StepKind.REPOINT and step.instance is not None and not result.done:
+                _record_lost(run, step.instance, result.error or result.outcome)
+
+
+def _record_lost(run: Run, replica: InstanceKey, error: str) -> None:
+    candidates = (
+        replace(candidate, reason=f"{candidate.reason}; lost: it could not be re-pointed: {error}")
+        if candidate.instance == replica
+        else candidate
+        for candidate in run.recovery.candidates
+    )
+    run.update(lost_replicas=tuple(sorted({*run.recovery.lost_replicas, replica})), candidates=tuple(candidates))
+
+
+def _record_errant(run: Run, result: StepResult) -> None:
+    if isinstance(result, ErrantResult):
+        proof = f"{run.recovery.failed} wrote these after the new primary had caught up with it"
+        run.update(loss=Loss(LossState.BOUNDED, result.errant, proof))
+
+
+def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]:
+    """Yield the steps that no application waits for; they run in parallel."""
+    recovery, successor, old_primary = run.recovery, run.successor, run.old_primary
+
+    # Otherwise the failure of the new primary would not be recovered, for up to a year.
+    yield from end_downtime_steps(successor)
+
+    # The promotion leaves out what would take long.
+    promote = recovery.last_step(StepKind.PROMOTE)
+    assert promote is not None
+    current = (promoted.reading if promoted else None) or successor
+    postponed = [*statements.remove_channels(current)] if current.read_only is False and promote.source is None else []
+    if not isinstance(promoted, PromoteResult) or promoted.events_left:
+        postponed += promote.operations_of(EnableEvent)
+    if postponed:
+        yield step_on(successor, StepKind.DETACH, postponed)
+
+    # An old primary that is not started gets what its re-point would have done.
+    if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
+        if swapped := statements.swap_semi_sync(old_primary, successor):
+            yield step_on(old_primary, StepKind.SEMI_SYNC, swapped)
+        unstarted = unstarted_step(old_primary, successor, by_position=recovery.landmark is not None)
+        if unstarted is not None and old_primary.key not in recovery.lost_replicas:
+            yield unstarted
+
+    # The new primary waits for acknowledgements as the old one did, unless its commits would hang.
+    waits, acknowledging = recovery.semi_sync_source, _acknowledging_count(run)
+    if protection := how_to_protect(waits, promote.apply(successor), acknowledging):
+        yield step_on(successor, StepKind.SEMI_SYNC, protection)
+    elif waits is not None:
+        outcome = f"it waits for no replica: {why_unprotected(waits, successor, acknowledging)}"
+        run.record(
+            Step(0, StepKind.SEMI_SYNC, successor.key, state=StepState.SKIPPED, start_time=run.now, outcome=outcome)
+        )
+
+    # A candidate that was passed over is left to the fence of former primaries, which a downtime would prevent.
+    for key in recovery.lost_replicas:
+        if key not in recovery.passed_over or run.server(key).reading.last_check_valid:
+            yield from lost_steps([run.server(key)], recovery.source_before(key), run.policy)
+
+
+def _acknowledging_count(run: Run) -> int:
+    """Return how many direct replicas of the new primary acknowledge once they are re-pointed."""
+    successor = run.successor
+    replicas = (run.server(key) for key in _followers(run) if run.recovery.source_after(key) == successor.key)
+    return sum(
+        bool(
+            (
+                follow_step(replica, successor).apply(replica) if replica.key == run.recovery.failed else replica
+            ).semi_sync.replica_enabled
+        )
+        for replica in replicas
+    )

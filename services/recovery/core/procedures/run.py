@@ -1,0 +1,242 @@
+"""What a procedure works with: its record, what it knows of the servers, and the steps that it yields. Pure.
+
+A procedure is not replayed. A new leader reads the servers and calls it from the top; it skips what the record shows
+as done, and repeating any other step is harmless.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any, TypeVar
+
+from services.recovery.core.commands import GuardResult, StepResult
+from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
+from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.plan.positions import drained
+from services.recovery.core.plan.situation import Situation, instance_of, unreadable
+from services.recovery.core.policy import PlanningPolicy
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Together:
+    """Steps that run in parallel. The procedure gets their results in the same order, when all have ended.
+
+    Attributes:
+        then: The step that is expected next. Its intent shares the journal entry, which saves a commit while no server
+            is writable; it is skipped unless the procedure yields it next.
+        target: CATCH_UP and DRAIN: the GTID set to wait for; empty: what was received when the candidate was chosen.
+        keeps_up: CATCH_UP: the source is writable, and the replica must keep up with it.
+        longest: Longest wait for an applier that makes progress; None = no limit.
+        followers: VERIFY: the servers that should replicate.
+        former: VERIFY: an old primary that has no source.
+    """
+
+    steps: Sequence[Step]
+    then: Step | None = None
+    target: str = ""
+    keeps_up: bool = False
+    longest: timedelta | None = None
+    followers: Sequence[InstanceKey] = ()
+    former: Instance | None = None
+
+
+Procedure = Generator[Together, Sequence[StepResult], T]
+
+
+def execute(step: Step, **details: Any) -> Procedure[StepResult]:
+    """Run one step and return its result; `details` are fields of `Together`."""
+    (result,) = yield Together([step], **details)
+    return result
+
+
+class Abort(Exception):
+    """A procedure cannot continue. A cancellation is raised in it as this, too. Uncaught, it fails the recovery."""
+
+    def __init__(self, reason: str, refusal: PlanRefusal | None = None) -> None:
+        super().__init__(reason)
+        self.refusal = refusal
+
+
+class Run:
+    """The state of one recovery on one leader.
+
+    Attributes:
+        snapshot: The topology as discovery sees it now.
+        now: The time of the event that is handled.
+        drain_timeout: Longest time without progress of an applier, or the limit of the request.
+        readings: Servers as this recovery has read them; they take precedence over the snapshot.
+        read_times: When each was read, unless a step has changed it since.
+        fence: The newest result of a fence of the failed server.
+        plan: The newest decision of the procedure, or why it was refused.
+        abort: Why the procedure gave up.
+        announced: The intent that was written for `Together.then`.
+    """
+
+    def __init__(
+        self,
+        recovery: Recovery,
+        policy: PlanningPolicy,
+        drain_timeout: timedelta,
+        former_primaries: frozenset[InstanceKey] | None,
+    ) -> None:
+        self.recovery = recovery
+        self.terms = recovery.terms or Terms()
+        self.policy = policy
+        self.drain_timeout = self.terms.catch_up_timeout or drain_timeout
+        self.snapshot = TopologySnapshot()
+        self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
+        self.readings: dict[InstanceKey, Instance] = {}
+        self.read_times: dict[InstanceKey, datetime] = {}
+        self.fence: StepResult | None = None
+        self.plan: FailoverPlan | None = None
+        self.abort: Abort | None = None
+        self.announced: Step | None = None
+        self._former_primaries = former_primaries
+        self._ended: set[InstanceKey] = set()
+        self._merged: tuple[TopologySnapshot, TopologySnapshot] | None = None
+        self._unwritten: dict[int, Step] = {}
+
+    # The servers.
+
+    def server(self, key: InstanceKey) -> Instance:
+        """Return a server as this recovery read it last, else as discovery saw it; empty if it was never seen."""
+        return self.readings.get(key) or instance_of(self.snapshot, key)
+
+    @property
+    def old_primary(self) -> Instance:
+        return self.server(self.recovery.failed)
+
+    @property
+    def successor(self) -> Instance:
+        assert self.recovery.successor is not None
+        return self.server(self.recovery.successor)
+
+    def situation(self, **facts: Any) -> Situation:
+        """Return the input of plans and guards; `facts` are further fields."""
+        recovery, terms = self.recovery, self.terms
+        known: dict[str, Any] = {
+            "target": terms.target,
+            "any_target": terms.choose_target,
+            "start_replication": terms.start_replication,
+            "catch_up_timeout": self.drain_timeout,
+            "automatic": recovery.started_by == AUTOMATIC,
+            "fence": self.fence,
+            "ended": frozenset(self._ended),
+            "maybe_promoted": recovery.maybe_promoted,
+            "former_primaries": self._former_primaries,
+        }
+        if self._merged is None or self._merged[0] is not self.snapshot:  # A merge copies the index of the fleet.
+            self._merged = (
+                self.snapshot,
+                self.snapshot.with_instances(self.readings.values()) if self.readings else self.snapshot,
+            )
+        return Situation(self._merged[1], recovery.failed, self.now, self.policy, recovery.kind, **(known | facts))
+
+    def observe(self, server: Instance) -> None:
+        """Keep a new reading of a server."""
+        self.readings[server.key], self.read_times[server.key] = server, self.now
+        self._merged = None
+        if server.reading.last_check_valid:
+            self._ended.discard(server.key)
+
+    def learn(self, step: Step, result: StepResult) -> None:
+        """Keep what the result of a step shows of its server."""
+        if step.instance is None or isinstance(result, GuardResult):
+            return
+        server = self.server(step.instance)
+        if result.gone:
+            self._ended.add(server.key)
+        if step.kind in (StepKind.FENCE, StepKind.BLOCK) and server.key == self.recovery.failed:
+            self.fence = result
+        reads = step.kind in (StepKind.FENCE, StepKind.FREEZE, StepKind.PREFLIGHT)
+        # The steps after a promotion copy the channel that the new primary had before.
+        if result.reading is not None and step.kind is not StepKind.PROMOTE:
+            self.observe(result.reading)
+        elif reads or result.dead or result.state is StepState.UNKNOWN:
+            self.observe(unreadable(server, result.error or result.outcome))
+        elif step.kind is StepKind.DRAIN and result.done:
+            self.observe(drained(server))
+        elif step.kind is StepKind.MAKE_READ_ONLY and result.done:
+            self.observe(step.apply(server))
+        else:
+            self.read_times.pop(server.key, None)
+
+    # The record.
+
+    def update(self, **facts: Any) -> None:
+        self.recovery = replace(self.recovery, **facts)
+
+    def record(self, step: Step) -> Step:
+        """Add a step without a number to the record, or replace one; the next journal entry includes it."""
+        steps = self.recovery.steps
+        if step.number:
+            self.update(steps=tuple([step if known.number == step.number else known for known in steps]))
+        else:
+            step = replace(step, number=steps[-1].number + 1 if steps else 1)
+            self.update(steps=(*steps, step))
+        self._unwritten[step.number] = step
+        return step
+
+    def take_unwritten(self) -> tuple[Step, ...]:
+        """Return the steps that have changed since the last call, by number."""
+        unwritten, self._unwritten = self._unwritten, {}
+        return tuple(unwritten[number] for number in sorted(unwritten))
+
+    @property
+    def has_unwritten_intent(self) -> bool:
+        return any(step.state is StepState.RUNNING for step in self._unwritten.values())
+
+    def take_announced(self, steps: Sequence[Step]) -> Step | None:
+        """Return the announced intent if it is that of the next step, with enough of its hold left; else skip it."""
+        announced, self.announced = self.announced, None
+        if announced is None:
+            return None
+        if [(step.kind, step.instance) for step in steps] != [(announced.kind, announced.instance)]:
+            self.record(replace(announced, state=StepState.SKIPPED, outcome="the step before it was not completed"))
+            return None
+        assert announced.start_time is not None
+        assert announced.hold is not None
+        is_recent = self.now - announced.start_time <= announced.hold / 2
+        return announced if is_recent else self.record(replace(announced, start_time=self.now))
+
+    def is_done(self, kind: StepKind, instance: InstanceKey | None = None) -> bool:
+        step = self.recovery.last_step(kind, instance)
+        return step is not None and step.state is StepState.DONE
+
+    def decide(self, plan: FailoverPlan) -> FailoverPlan:
+        """Keep a plan with its reasons, and return it.
+
+        Raises:
+            Abort: The plan is a refusal.
+        """
+        self.plan = plan
+        self.update(candidates=plan.candidates)
+        if plan.chosen is None:
+            self.record(
+                Step(0, StepKind.CHOOSE, state=StepState.FAILED, start_time=self.now, error=plan.refusal_reason)
+            )
+            raise Abort(plan.refusal_reason, plan.refusal)
+        return plan
+
+    def record_choice(self, chosen: InstanceKey | None, reason: str) -> None:
+        step = Step(0, StepKind.CHOOSE, chosen, state=StepState.DONE, start_time=self.now, elapsed=timedelta())
+        self.record(replace(step, outcome=reason))
+        self.end_phase("plan")
+
+    def end_phase(self, phase: str) -> None:
+        """Record the duration of a phase; repeated phases are added up."""
+        spent = {timing.phase: timing.elapsed for timing in self.recovery.phases}
+        spent[phase] = spent.get(phase, timedelta()) + (self.now - self.phase_time)
+        self.phase_time = self.now
+        self.update(phases=tuple(PhaseTiming(name, elapsed) for name, elapsed in spent.items()))
+
+    def end(self, state: RecoveryState, error: str = "") -> None:
+        self.update(state=state, end_time=self.now, error=error)

@@ -1,0 +1,1 @@
+"""The invariants of `docs/safety.md`, one module each. Pure."""

@@ -1,0 +1,309 @@
+"""The loss of a failover: which acknowledged transactions the new primary may lack. Pure.
+
+`expected_loss` is the claim at the promotion, and `actual_loss` corrects it when the old primary has returned. What
+cannot be proven is unknown, and unknown is not zero. `docs/safety.md#the-stated-loss` has the two proofs and their
+assumptions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import reduce
+from typing import Final
+
+from services.recovery.core.commands import FenceResult
+from services.recovery.core.model.plan import (
+    AcknowledgedState,
+    AcknowledgedTransactions,
+    ExtraTransactions,
+    Loss,
+    LossState,
+)
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.plan.positions import Held, common, executed, missing, union, union_all
+from services.recovery.core.plan.replicate_from import has_filters
+from services.recovery.core.plan.situation import Situation, instance_of
+from services.recovery.core.safety.no_avoidable_loss import abandoned
+from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.gtid import GtidFormatError, GtidSet, MysqlGtidSet
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+
+_NO_FALLBACK: Final = timedelta(hours=1)
+"""A semi-sync timeout of this length expresses that the primary must never fall back; the claim names its end."""
+_LONGEST: Final = timedelta(days=365)
+"""Some servers accept timeouts beyond any calendar."""
+
+
+def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held] | None) -> Loss:
+    """Return the transactions that clients may lose if a replica is promoted.
+
+    Args:
+        holdings: The transactions of each replica once the successor has caught up; None: they do not use GTIDs.
+    """
+    if holdings is None:
+        return Loss(LossState.UNKNOWN, "", "without GTID the transactions of the failed primary are not known")
+    has = holdings[successor.key].everything
+    if has is None:
+        return Loss(LossState.UNKNOWN, "", "the position of the new primary could not be read")
+
+    acknowledged, evidence = _acknowledged(situation, holdings)
+    elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
+    seen = (executed(situation.primary), *(holding.replicated for holding in holdings.values()), *elsewhere)
+    lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
+
+    doubt = _why_unproven(situation, successor) if acknowledged.state is AcknowledgedState.BOUNDED else evidence
+    if doubt:
+        return Loss(LossState.UNKNOWN, str(lost), doubt, acknowledged=acknowledged)
+    if lost:
+        proof = f"{evidence}; the new primary lacks {lost.count()} of its transactions"
+        return Loss(LossState.BOUNDED, str(lost), proof, lost.count(), acknowledged)
+    return Loss(
+        LossState.PROVEN_NONE, "", f"{evidence}; the new primary has all of its transactions", acknowledged=acknowledged
+    )
+
+
+def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) -> tuple[AcknowledgedTransactions, str]:
+    """Return the most that the primary has acknowledged so far with the evidence, or why that is not known."""
+    primary, now = situation.primary, situation.now
+    if situation.fenced is not None:
+        bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(situation.fenced), found_time=now)
+        return bound, "the failed primary was made read-only and read afterwards"
+
+    at_once = primary.semi_sync.source_enabled is False
+    unknown = AcknowledgedTransactions(
+        AcknowledgedState.AT_ONCE if at_once else AcknowledgedState.UNKNOWN, found_time=now
+    )
+    last, seen_time, timeout = executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
+    if objection := _why_not_semi_sync(primary, now):
+        return unknown, objection
+    if last is None or primary.flavor is None or seen_time is None or timeout is None:
+        return unknown, "the executed GTID set of the failed primary was never read"
+
+    # Only direct replicas can have sent acknowledgements.
+    enabled = [replica for replica in situation.direct_replicas if replica.semi_sync.replica_enabled]
+    read = [replica for replica in enabled if _accounted(replica, holdings[replica.key], primary, now)]
+    needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, len(enabled)) - len(read)
+    if absent >= needed:
+        return unknown, (
+            f"the primary waited for {needed} replicas, and {absent} that may have acknowledged its commits "
+            "could not be read, have restarted since, or are unknown"
+        )
+    received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
+    until, has_ended = seen_time + min(timeout, _LONGEST), situation.primary_has_ended
+    assumptions = [
+        *([] if has_ended else [f"it is fenced before its timeout ends at {until:%Y-%m-%d %H:%M} UTC"]),
+        *(["no normal shutdown acknowledges its waiting commits"] if primary.flavor is Flavor.MYSQL else []),
+    ]
+    evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
+    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(union(last, received)), until, now, has_ended)
+    return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
+
+
+def _why_unproven(situation: Situation, successor: Instance) -> str:
+    """Return why clients may lose more than the primary has acknowledged so far; empty = they cannot."""
+    primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()
+    for key in sorted(situation.maybe_promoted - {successor.key}):
+        if not instance_of(situation.snapshot, key).reading.last_check_valid:
+            return f"{key} may have been writable for a moment"
+    if has_filters(successor):
+        return f"the replication filters of {successor.key} exclude some changes whose GTIDs it has"
+    if situation.fenced is not None:
+        may_have_crashed = (
+            situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)
+        )
+        if may_have_crashed or abandoned(situation, primary):
+            return f"{primary.key} may have lost its last transactions in a crash, and some may be on no replica"
+    elif not situation.primary_has_ended and timeout < _NO_FALLBACK:
+        return (
+            f"{primary.key} may still be running, and acknowledges commits without a replica"
+            f" after its semi-sync timeout of {timeout.total_seconds():g} s"
+        )
+    return ""
+
+
+def flushes_each_commit(server: Instance) -> bool:
+    """Return whether a server is known to keep every acknowledged transaction through a crash of its host."""
+    return server.settings is not None and (server.settings.sync_binlog, server.settings.flush_log_at_commit) == (1, 1)
+
+
+def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
+    """Return whether everything a replica acknowledged since the last good probe of the primary was read.
+
+    A replica that had stopped receiving acknowledged nothing: another client may have taken its place at the primary.
+    """
+    if replica.semi_sync.replica_status is False:
+        return False
+    if not replica.reading.last_check_valid or holding.replicated is None or replica.uptime is None:
+        return False
+    assert failed.reading.last_seen_time is not None
+    return replica.uptime > now - failed.reading.last_seen_time
+
+
+def _wait_count(failed: Instance) -> int:
+    # MariaDB always waits for one replica and has no setting for the number.
+    return 1 if failed.flavor is Flavor.MARIADB else failed.semi_sync.wait_for_replica_count or 0
+
+
+def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
+    semi_sync, seen = failed.semi_sync, failed.reading.last_seen_time
+    if seen is None:
+        return "the failed primary was never read"
+    if not semi_sync.source_enabled:
+        return f"replication is asynchronous: commits after {seen:%H:%M:%S.%f} UTC may be lost"
+    if not semi_sync.source_status:
+        return "the primary had fallen back to asynchronous replication when it was last seen"
+    if _wait_count(failed) < 1 or semi_sync.clients is None:
+        return "how many acknowledgements the primary waited for is not known"
+    if semi_sync.waits_without_replicas is False:
+        return "the primary acknowledged commits at once when too few replicas were connected (wait_no_replica = OFF)"
+    if semi_sync.timeout is None or now - seen >= semi_sync.timeout:
+        return "since it was last seen the primary may have fallen back to asynchronous replication (its timeout)"
+    return ""
+
+
+def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None) -> tuple[Loss, ExtraTransactions]:
+    """Return the transactions that only a fenced former primary has: as a loss, and by what clients know of them.
+
+    Args:
+        recovery: Has what the failover recorded about acknowledged transactions, and an earlier classification.
+        primary: The current primary, read after the fence; None: it did not respond.
+    """
+    former, acknowledged = fence.reading, (recovery.loss or Loss(LossState.UNKNOWN)).acknowledged
+    only_there = extra_of(former, primary) if former is not None and primary is not None else None
+    if former is None or only_there is None:
+        reason = "the transactions of this server, or of the current primary, are not known"
+        return Loss(LossState.UNKNOWN, "", reason, acknowledged=acknowledged), ExtraTransactions(reason=reason)
+
+    if fence.still_written:
+        state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
+    elif only_there:
+        state, proof = LossState.BOUNDED, "only the former primary has these transactions"
+    else:
+        state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
+    extra = recovery.extra
+    if extra is None or not is_same_classification(extra, only_there):
+        history = FormerPrimaryHistory(former.reading.last_checked_time, former.uptime, fence.wrote)
+        extra = classify_errant(only_there, acknowledged, history)
+    return Loss(state, str(only_there), proof, acknowledged=acknowledged), extra
+
+
+def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Recovery:
+    """Return a failover with the loss that the first later comparison of its old primary has found.
+
+    A closed record cannot be changed. A comparison that finds no acknowledged transaction corrects nothing: the server
+    may have lost some in its crash.
+
+    Args:
+        recoveries: Those of its cluster, oldest first, including the failover.
+    """
+    for later in recoveries[recoveries.index(failover) + 1 :]:
+        if later.successor == failover.failed and later.epoch:
+            break
+        if (
+            later.failed == failover.failed
+            and later.extra is not None
+            and later.loss is not None
+            and later.loss.gtid_set
+        ):
+            proof = f"corrected by recovery {later.recovery_id}: {later.loss.proof}; {later.extra.reason}"
+            return replace(
+                failover,
+                extra=later.extra,
+                loss=failover.loss if later.extra.harmless else replace(later.loss, proof=proof),
+            )
+    return failover
+
+
+@dataclass(frozen=True, slots=True)
+class FormerPrimaryHistory:
+    """What a former primary can have done since it was last seen as the primary.
+
+    Attributes:
+        uptime: Uptime of its process at that time; None = not read.
+        wrote_since_start: That process has written transactions of its own to its binary log; None = not known.
+    """
+
+    fenced_time: datetime | None
+    uptime: timedelta | None
+    wrote_since_start: bool | None
+
+
+def classify_errant(
+    extra: GtidSet, acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory
+) -> ExtraTransactions:
+    """Classify errant transactions by whether a client may have been told that they succeeded."""
+    if not extra:
+        return ExtraTransactions(reason="the current primary has all transactions of the former one")
+    match acknowledged.state:
+        case AcknowledgedState.AT_ONCE:
+            reason = "it waited for no replica: any of its commits may have been acknowledged to clients"
+            return ExtraTransactions(possibly_acknowledged=str(extra), reason=reason)
+        case AcknowledgedState.BOUNDED:
+            return _beyond_bound(extra, acknowledged, history)
+        case _:
+            reason = "the failover could not determine which commits it had acknowledged"
+            return ExtraTransactions(unknown=str(extra), reason=reason)
+
+
+def is_same_classification(before: ExtraTransactions | None, extra: GtidSet) -> bool:
+    """Return whether an earlier classification is about exactly the same transactions.
+
+    Then it is kept, because it used the correct time of the fence, after which the server acknowledged nothing. In a
+    later reading, a fenced server looks as if its wait for replicas could have timed out.
+    """
+    if before is None:
+        return False
+    parts = [
+        _parse_like(extra, text) for text in (before.never_acknowledged, before.possibly_acknowledged, before.unknown)
+    ]
+    known = [part for part in parts if part is not None]
+    return len(known) == len(parts) and bool(extra) and reduce(union, known) == extra
+
+
+def _beyond_bound(
+    extra: GtidSet, acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory
+) -> ExtraTransactions:
+    bound = _parse_like(extra, acknowledged.gtid_set)
+    if bound is None:
+        return ExtraTransactions(
+            unknown=str(extra), reason="the record of its acknowledged commits could not be parsed"
+        )
+    seen, beyond = common(extra, bound), missing(extra, bound)
+    doubt, wrote = _why_bound_ends(acknowledged, history, mysql=isinstance(extra, MysqlGtidSet))
+    if not doubt:
+        reason = "it waited for a replica to receive each commit, and no replica received the unacknowledged ones"
+        return ExtraTransactions(str(beyond), str(seen), reason=reason)
+    if wrote:
+        return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
+    return ExtraTransactions(possibly_acknowledged=str(seen), unknown=str(beyond), reason=doubt)
+
+
+def _why_bound_ends(
+    acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory, *, mysql: bool
+) -> tuple[str, bool]:
+    """Return why a former primary may have acknowledged commits beyond the bound, and whether that is certain."""
+    if history.uptime is None or history.fenced_time is None or acknowledged.found_time is None:
+        return "it is not known whether it restarted since its failover", False
+    started = history.fenced_time - history.uptime
+    anew = started > acknowledged.found_time
+    ended = started if anew else history.fenced_time
+    if acknowledged.until_time is not None and ended >= acknowledged.until_time:
+        return "its wait for replicas may have timed out before it stopped or became read-only", True
+    if anew and mysql and not acknowledged.process_ended:
+        return "it ended after the failover, and a normal shutdown of MySQL acknowledges waiting commits", True
+    if not anew or history.wrote_since_start is False:
+        return "", False
+    if history.wrote_since_start:
+        return "it restarted, and was writable afterwards", True
+    return "it is not known whether it was writable after its restart", False
+
+
+def _parse_like(like: GtidSet, text: str) -> GtidSet | None:
+    try:
+        return type(like).parse(text)
+    except GtidFormatError:
+        return None

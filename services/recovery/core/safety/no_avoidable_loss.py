@@ -1,0 +1,157 @@
+"""No avoidable loss: no operation abandons or deletes a transaction that a reachable server still has. Pure.
+
+A transaction counts whether it is executed or only received. The only exception is a loss that the record states and
+that policy has allowed. See `docs/safety.md#no-avoidable-loss`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.model.plan import Loss
+from services.recovery.core.plan.positions import (
+    applied_all,
+    by_position,
+    executed,
+    held,
+    missing,
+    received,
+    received_position,
+    salvage,
+    unapplied,
+)
+from services.recovery.core.plan.situation import Situation, read_from
+from services.recovery.core.statements import NOT_YET_KNOWN
+from services.shared.mysql.extra_transactions import newest_by_server
+from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_OLDEST_READING: Final = timedelta(seconds=30)
+"""Discovery's reading of a healthy replica can be this old in the largest fleets."""
+
+
+def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = None) -> str:
+    """Return which transactions would be abandoned if a server accepted writes now; empty = none.
+
+    Args:
+        allowed: The loss that policy has allowed for this promotion.
+    """
+    for holder, transactions in abandoned(situation, target).items():
+        with suppress(GtidFormatError):  # A set that the journal has shortened allows nothing.
+            transactions = missing(transactions, type(transactions).parse(allowed.gtid_set if allowed else ""))
+        if transactions:
+            return f"{holder} has {transactions}, which {target.key} lacks"
+    return ""
+
+
+def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidSet]:
+    """Return the primary's transactions that a server has not executed, by the reachable member that has them.
+
+    Errant transactions do not count: they never were on the primary, and stay where they are.
+    """
+    cluster, primary = situation.cluster, situation.primary
+    others = [member for member in cluster if member.key != primary.key]
+    lacking = {
+        member.key: _lacking(target, member, primary, others)
+        for member in cluster
+        if member.key != target.key and member.reading.last_check_valid
+    }
+    return {holder: transactions for holder, transactions in lacking.items() if transactions}
+
+
+def _lacking(target: Instance, holder: Instance, primary: Instance, others: list[Instance]) -> GtidSet | None:
+    has, everything = executed(target), received(holder, read_from(holder, primary.key))
+    if isinstance(has, MariadbGtidSet) and isinstance(everything, MariadbGtidSet):
+        return _lacking_on_mariadb(target, holder, primary, others)
+    if not isinstance(has, MysqlGtidSet) or not isinstance(everything, MysqlGtidSet):
+        return None
+    lacking = everything.subtract(has)
+    if not lacking or holder.key == primary.key:
+        return lacking
+    # Discovery reports the transactions that a primary lost in a crash as errant, so their UUID decides.
+    certain = lacking.only_uuids(filter(None, [primary.server_uuid]))
+    is_replica = primary.key in holder.sources
+    history = (
+        held(holder, primary, (other.server_uuid for other in others)).replicated if is_replica else executed(primary)
+    )
+    return certain.union(lacking.intersect(history)) if isinstance(history, MysqlGtidSet) else certain
+
+
+def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, others: list[Instance]) -> GtidSet:
+    """Compare by domain and writer: a server that writes on its own reaches the same sequence numbers."""
+    state = target.mariadb_gtid_state
+    logged = f"{state.binlog_state},{state.replica_position}" if state else ""
+    has = newest_by_server(f"{logged},{target.executed_gtid_set}")
+    relayed = ",".join(channel.received_gtid_set for channel in holder.channels)
+    replicated = holder.key == primary.key or holder.sources == (primary.key,)
+    errant_writers = {other.server_id for other in others}
+    lacking = []
+    for (domain, writer), last in newest_by_server(f"{holder.executed_gtid_set},{relayed}").items():
+        # A server that was made from a backup knows only the newest writer of a domain.
+        in_domain = max((number for (other, _), number in has.items() if other == domain), default=0)
+        reached = has.get((domain, writer), in_domain)
+        if last > reached and (writer == primary.server_id or (replicated and writer not in errant_writers)):
+            lacking.append(f"{domain}-{writer}-{reached + 1}-{last}")
+    return MariadbGtidSet.parse(",".join(lacking))
+
+
+def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss) -> str:
+    """Return why an automatic failover waits for unreachable replicas that may have a known loss; empty = it does not.
+
+    The wait starts when the failover became possible: after a power cut, that is the start of the candidate.
+    """
+    failure_time, read_time = situation.primary.reading.last_seen_time, candidate.reading.last_seen_time
+    if not situation.automatic or not loss.gtid_set or failure_time is None:
+        return ""
+    start_time = read_time - candidate.uptime if read_time and candidate.uptime is not None else failure_time
+    until = max(failure_time, start_time) + situation.policy.replica_wait
+    holders = [
+        str(replica.key)
+        for replica in situation.snapshot.direct_replicas(situation.failed)
+        if not replica.reading.last_check_valid and _may_have_more(replica, candidate, situation.primary)
+    ]
+    if not holders or situation.now >= until:
+        return ""
+    return (
+        f"it lacks {loss.gtid_set}, which {', '.join(holders)} may have: the failover waits for a response until"
+        f" {until:%H:%M:%S} UTC (replica_wait); `primacy recover {situation.failed}` accepts the loss now"
+    )
+
+
+def _may_have_more(replica: Instance, candidate: Instance, primary: Instance) -> bool:
+    """Return whether an unreachable replica was ahead of the candidate, or was still receiving around the failure."""
+    theirs, ours = received(replica, primary.key), received(candidate, primary.key)
+    if theirs is not None and ours is not None and type(theirs) is type(ours) and missing(theirs, ours):
+        return True
+    seen_time, failure_time = replica.reading.last_seen_time, primary.reading.last_seen_time
+    return bool(seen_time and failure_time and replica.replicating and failure_time - seen_time < _OLDEST_READING)
+
+
+def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Instance]) -> str:
+    """Return why the relay log of a replica must be kept, with the remedy; empty if reachable servers have all of it.
+
+    Args:
+        servers: Read after the replica; otherwise they may seem to lack its newest transactions.
+    """
+    if applied_all(replica, source):
+        return ""
+    others = [server for server in servers if server.reading.last_check_valid and server.key != replica.key]
+    left = unapplied(replica, source)
+    if by_position(replica, source):
+        end = received_position(replica, source)
+        never_started = end is None or end == NOT_YET_KNOWN
+        if never_started or any(other.key == source or received_position(other, source) == end for other in others):
+            return ""
+    elif left is not None:
+        for has in map(executed, others):
+            left = missing(left, has) if has is not None and type(has) is type(left) else left
+            if not left:
+                return ""
+    return (
+        f"{replica.key} has {left or 'changes'} in its relay log that it has not applied, and no other reachable server"
+        f" has them: they would be deleted. Let it apply them first: {'; '.join(salvage(replica, source))}"
+    )

@@ -1,1 +1,0 @@
-"""The workflow of each kind of recovery: pure state machines that take results of steps and return commands."""

@@ -1,0 +1,68 @@
+"""Breaks each clause of recovery's guards once, and checks that a test fails: part of `make mutants`.
+
+A clause is a condition, or an operand of `and` or `or`. Conditions are replaced by both constants, operands are left
+out. The mutants are derived from the source, so a new clause needs a test, too.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import os
+import sys
+from collections.abc import Iterator
+from types import ModuleType
+from typing import Final
+
+import pytest
+
+from services.recovery.core.safety import no_avoidable_loss, single_writer
+
+_PYTEST: Final = [
+    "-x", "--noconftest", "--disable-plugin-autoload", "--assert=plain", "--tb=no", "-c", os.devnull,
+    "--rootdir=.", "-p", "no:cacheprovider", "tests/unit/recovery/test_recovery_guards.py",
+]  # fmt: skip
+
+
+def mutations(tree: ast.Module) -> Iterator[str]:
+    """Change a module in place, one clause at a time; yield the description of each change while it is in effect."""
+    for node in list(ast.walk(tree)):
+        if isinstance(node, ast.If | ast.IfExp):
+            condition = node.test
+            for value in (True, False):
+                node.test = ast.Constant(value)
+                yield f"{condition.lineno}: `{ast.unparse(condition)}` is {value}"
+            node.test = condition
+        elif isinstance(node, ast.BoolOp | ast.comprehension):
+            clauses = node.values if isinstance(node, ast.BoolOp) else node.ifs
+            for place, clause in enumerate(list(clauses)):
+                del clauses[place]
+                yield f"{clause.lineno}: without `{ast.unparse(clause)}`"
+                clauses.insert(place, clause)
+
+
+def run_tests(module: ModuleType, tree: ast.Module) -> int:
+    """Return the exit code of the tests in a child process, in which a module has this source."""
+    if child := os.fork():
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    exec(ast.unparse(tree), vars(module))
+    os._exit(pytest.main(_PYTEST))
+
+
+def main() -> int:
+    count, survivors = 0, 0
+    for module in (single_writer, no_avoidable_loss):
+        tree = ast.parse(inspect.getsource(module))
+        assert run_tests(module, tree) == pytest.ExitCode.OK, "the tests fail without a mutation"
+        for mutation in mutations(tree):
+            count += 1
+            if run_tests(module, tree) != pytest.ExitCode.TESTS_FAILED:
+                survivors += 1
+                print(f"not detected: {module.__name__}:{mutation}", flush=True)
+    print(f"guards: {count - survivors} of {count} broken clauses detected")
+    return int(survivors > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,244 @@
+"""The two guards, clause by clause; `make mutants` checks that no clause can be broken without a failure here."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from services.recovery.core.commands import FenceResult, StepResult
+from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.plan.situation import Situation
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.safety.no_avoidable_loss import (
+    abandoned,
+    why_abandons,
+    why_only_copy,
+    why_wait_for_replicas,
+)
+from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_second_writer
+from services.recovery.core.statements import NOT_YET_KNOWN
+from services.shared.registry.policy import LossRule
+from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.reading import Reading
+from services.shared.topology.server import GroupState, MariadbGtidState
+from tests.support.recovery.topologies import (
+    NOW,
+    READ,
+    SEEN,
+    UNREADABLE,
+    P,
+    gtids,
+    key,
+    mariadb_primary,
+    mariadb_replica,
+    primary,
+    replica,
+    snapshot,
+    uuid,
+)
+
+A, B = key("a"), key("b")
+FORBIDS, NO_WRITER = None, "no writer"
+FENCE_REQUIRED = {"policy": PlanningPolicy(fence_required=True)}
+FORCED = {"kind": RecoveryKind.FORCED_FAILOVER}
+REFUSED = {"fence": FenceResult(1, StepState.FAILED, refused=True)}
+ENDED = {"maybe_promoted": {B}, "ended": {B}}
+HANDS_OFF = {"policy": PlanningPolicy(hands_off={B: "maintenance"})}
+OWN = f"{gtids(100)},{replica('b').server_uuid}:1"
+WRITABLE = replica("b", read_only=False)
+PROMOTED = replica("b", read_only=False, channels=())
+SILENT = replica("b", reading=UNREADABLE)
+CO_PRIMARY = primary(channels=replica("p", source=B).channels)
+
+
+def silent(server: Instance) -> Instance:
+    return replace(server, reading=UNREADABLE)
+
+
+def situation(*servers: Instance, **facts: Any) -> Situation:
+    """Return the dead primary `p` with its replica `a`, and further or other servers."""
+    return Situation(snapshot(primary(), replica("a"), *servers), P, NOW, **{"former_primaries": frozenset(), **facts})
+
+
+WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
+    "the target itself": (replica("a", read_only=False), {}, NO_WRITER),
+    "dead primary": (primary(), {}, Waiver.FAILED_PRIMARY),
+    "dead primary, last seen read-only": (primary(read_only=True), {}, Waiver.FAILED_PRIMARY),
+    "fence required": (primary(), FENCE_REQUIRED, FORBIDS),
+    "fenced by a hook": (primary(), {**FENCE_REQUIRED, "fence": StepResult(1, StepState.DONE)}, NO_WRITER),
+    "primary is back": (primary(reading=READ), {}, FORBIDS),
+    "primary refuses the fence": (primary(), REFUSED, FORBIDS),
+    "forced": (primary(), {**REFUSED, **FORCED}, Waiver.OVERRIDE),
+    "forced, fence required": (primary(), {**FENCE_REQUIRED, **FORCED}, FORBIDS),
+    "switchover loses its primary": (primary(), {"kind": RecoveryKind.SWITCHOVER}, FORBIDS),
+    "read-only replica": (replica("b"), {}, NO_WRITER),
+    "setting not known": (replica("b", read_only=None), {}, FORBIDS),
+    "writable replica": (WRITABLE, {}, FORBIDS),
+    "writable replica in maintenance": (WRITABLE, HANDS_OFF, Waiver.OVERRIDE),
+    "promoted by hand": (PROMOTED, {}, FORBIDS),
+    "promoted by hand, forced": (PROMOTED, FORCED, FORBIDS),
+    "promoted by hand in maintenance": (PROMOTED, HANDS_OFF, FORBIDS),
+    "promoted by hand, then silent": (silent(PROMOTED), {}, FORBIDS),
+    "the same with its channel": (
+        silent(replica("b", read_only=False, sql_state=ThreadState.OFF, executed_gtid_set=OWN)),
+        {},
+        FORBIDS,
+    ),
+    "the same, forced": (silent(PROMOTED), FORCED, Waiver.OVERRIDE),
+    "former primary": (silent(PROMOTED), {"former_primaries": {B}}, Waiver.FORMER_PRIMARY),
+    "no directory": (silent(PROMOTED), {"former_primaries": None}, Waiver.FORMER_PRIMARY),
+    "former primary is back": (PROMOTED, {"former_primaries": {B}}, FORBIDS),
+    "silent read-only replica": (SILENT, {}, NO_WRITER),
+    "silent replica without the setting": (silent(WRITABLE), {}, Waiver.SILENT_REPLICA),
+    "never read": (replica("b", read_only=None, channels=(), reading=Reading()), {}, Waiver.SILENT_REPLICA),
+    "promotion without an answer": (SILENT, {"maybe_promoted": {B}}, FORBIDS),
+    "its process ended": (SILENT, ENDED, Waiver.ENDED_CANDIDATE),
+    "and is back": (PROMOTED, ENDED, FORBIDS),
+    "ended, lossless": (SILENT, {**ENDED, "policy": PlanningPolicy(loss_rule=LossRule.LOSSLESS)}, FORBIDS),
+    "ended, fence required": (SILENT, {**ENDED, **FENCE_REQUIRED}, FORBIDS),
+    "group member": (replace(silent(PROMOTED), group=GroupState(name="g")), {}, Waiver.GROUP_MEMBER),
+    "plugin without a group": (replace(silent(PROMOTED), group=GroupState(name="")), {}, FORBIDS),
+}
+
+
+@pytest.mark.parametrize(("server", "facts", "expected"), WRITERS.values(), ids=WRITERS)
+def test_single_writer(server: Instance, facts: dict[str, Any], expected: object) -> None:
+    writers = [writer for writer in possible_writers(situation(server, **facts), A) if writer.instance == server.key]
+    assert [writer.waiver for writer in writers] == ([] if expected is NO_WRITER else [expected])
+    assert (str(server.key) in why_second_writer(writers)) == bool(why_second_writer(writers)) == (expected is FORBIDS)
+
+
+@pytest.mark.parametrize(
+    ("facts", "text"),
+    [
+        ({}, f"p:3306 may still be writable (timed out): {Waiver.FAILED_PRIMARY.value}"),
+        (REFUSED, "p:3306 is alive and cannot be made read-only (timed out)"),
+        (FENCE_REQUIRED, "policy requires a fence"),
+    ],
+)
+def test_writer_is_named_with_its_evidence(facts: dict[str, Any], text: str) -> None:
+    assert text in str(possible_writers(situation(**facts), A)[0])
+
+
+def test_old_primary_is_not_reopened_beside_a_candidate_that_may_have_been_promoted() -> None:
+    assert why_second_writer(possible_writers(situation(SILENT, **ENDED), P))
+
+
+def test_writable_co_primary_allows_no_other_promotion() -> None:
+    pair = situation(CO_PRIMARY, WRITABLE)
+    assert not why_second_writer(possible_writers(pair, None))
+    assert why_second_writer(possible_writers(pair, A))
+    for no_pair in (situation(WRITABLE), situation(CO_PRIMARY, PROMOTED)):
+        assert why_second_writer(possible_writers(no_pair, None))
+
+
+MORE, THIRD = f"{uuid(1)}:101-110", f"{uuid(9)}:1"
+MARIADB = mariadb_primary(), mariadb_replica("a")
+WROTE_ON = mariadb_replica("a", executed_gtid_set="0-7-120", mariadb_gtid_state=MariadbGtidState("0-1-100", "0-7-120"))
+ABANDONED: dict[str, tuple[list[Instance], str]] = {
+    "nothing": ([replica("b", 90)], ""),
+    "executed": ([replica("b", 110)], MORE),
+    "only received": ([replica("b", 110, executed=90)], MORE),
+    "own relay log": ([replica("a", 110, executed=100)], ""),
+    "unreachable": ([silent(replica("b", 110))], ""),
+    "on the primary": ([primary(reading=READ, executed_gtid_set=gtids(110))], MORE),
+    "on a server without a channel": ([replica("b", 110, channels=())], MORE),
+    "reported as errant": ([replica("b", 110, errant_gtid_set=MORE)], MORE),
+    "errant": ([replica("b", executed_gtid_set=OWN)], ""),
+    "of an earlier primary": ([replica("b", executed_gtid_set=THIRD)], THIRD),
+    "lost in an earlier failover": ([replica("b", executed_gtid_set=THIRD, channels=())], ""),
+    "primary never read": ([primary(flavor=None), replica("b", 110, channels=())], MORE),
+    "other flavor": ([mariadb_replica("b", 110)], ""),
+    "other flavor than MariaDB": ([*MARIADB, replica("b", 110)], ""),
+    "MariaDB, equal": ([*MARIADB, mariadb_replica("b")], ""),
+    "MariaDB, only received": ([*MARIADB, mariadb_replica("b", 110, executed=90)], "0-1-101-110"),
+    "MariaDB, no channel": ([*MARIADB, mariadb_replica("b", 110, channels=())], "0-1-101-110"),
+    "MariaDB, hidden by own writes": ([*MARIADB, WROTE_ON, mariadb_replica("b", 110)], "0-1-101-110"),
+    "MariaDB, errant": ([*MARIADB, mariadb_replica("b", server_id=8, executed_gtid_set="0-8-110")], ""),
+    "MariaDB, other domain": ([*MARIADB, mariadb_replica("b", executed_gtid_set="5-9-3")], "5-9-3"),
+    "MariaDB, on the primary": ([*MARIADB, mariadb_primary(reading=READ, executed_gtid_set="5-9-3")], "5-9-3"),
+    "MariaDB, lost earlier": ([*MARIADB, mariadb_replica("b", executed_gtid_set="0-9-110", channels=())], ""),
+    "MariaDB, older writer": ([*MARIADB, mariadb_replica("b", 0, executed_gtid_set="0-9-50")], ""),
+}
+
+
+@pytest.mark.parametrize(("servers", "expected"), ABANDONED.values(), ids=ABANDONED)
+def test_abandoned_transactions(servers: list[Instance], expected: str) -> None:
+    cluster = situation(*servers)
+    assert list(map(str, abandoned(cluster, cluster.snapshot.instances[A]).values())) == (
+        [expected] if expected else []
+    )
+
+
+@pytest.mark.parametrize(
+    ("stated", "objects"), [(None, True), (MORE, False), (f"{uuid(1)}:101-109", True), ("…", True)]
+)
+def test_only_the_stated_loss_is_allowed(stated: str | None, objects: bool) -> None:
+    loss = None if stated is None else Loss(LossState.BOUNDED, stated)
+    assert bool(why_abandons(situation(replica("b", 110)), replica("a"), loss)) is objects
+
+
+def at(name: str, read: int | None, applied: int = 4) -> Instance:
+    position = None if read is None else BinlogPosition("log.1", read)
+    return replica(
+        name,
+        0,
+        gtid_positioning=False,
+        read_position=position,
+        executed_position=position and BinlogPosition("log.1", applied),
+    )
+
+
+BEHIND = replica("a", 110, executed=100)
+RELAY_LOGS: dict[str, tuple[Instance, list[Instance], str]] = {
+    "applied": (replica("a"), [], ""),
+    "only copy": (BEHIND, [replica("b")], MORE),
+    "another server has it": (BEHIND, [replica("b", 110)], ""),
+    "which does not respond": (BEHIND, [silent(replica("b", 110))], MORE),
+    "the source has lost it": (BEHIND, [primary(reading=READ)], MORE),
+    "not comparable": (BEHIND, [mariadb_replica("b", 110), replica("c", flavor=None)], MORE),
+    "unknown": (replica("a", received_gtid_set="?"), [replica("b")], "changes"),
+    "by position, only copy": (at("a", 900), [at("b", 800)], "changes"),
+    "by position, on the source": (at("a", 900), [primary(reading=READ)], ""),
+    "by position, on a sibling": (at("a", 900), [at("b", 900)], ""),
+    "by position, never started": (at("a", None), [], ""),
+    "demoted": (replica("a", gtid_positioning=False, read_position=NOT_YET_KNOWN), [], ""),
+}
+
+
+@pytest.mark.parametrize(("server", "others", "kept"), RELAY_LOGS.values(), ids=RELAY_LOGS)
+def test_relay_log_with_the_only_copy_is_kept(server: Instance, others: list[Instance], kept: str) -> None:
+    objection = why_only_copy(server, P, [server, *others])
+    assert objection.startswith(f"a:3306 has {kept} in") if kept else not objection
+
+
+AHEAD = silent(replica("b", 110))
+LONG_AGO = replace(UNREADABLE, last_seen_time=SEEN - timedelta(minutes=10))
+WAITS: dict[str, tuple[list[Instance], bool]] = {
+    "ahead": ([AHEAD], True),
+    "ahead, and responds": ([replica("b", 110)], False),
+    "was receiving": ([silent(replica("b", io_state=ThreadState.ON))], True),
+    "was stopped": ([SILENT], False),
+    "dead for long": ([replica("b", io_state=ThreadState.ON, reading=LONG_AGO)], False),
+    "never read": ([replica("b", 0, io_state=ThreadState.ON, reading=Reading())], False),
+    "other flavor": ([silent(mariadb_replica("b", 110))], False),
+    "primary never read": ([AHEAD, primary(reading=Reading())], False),
+    "waited enough": ([AHEAD, primary(reading=LONG_AGO)], False),
+    "uptime unknown": ([AHEAD, replica("a", uptime=None)], True),
+    "candidate never read": ([AHEAD, replica("a", reading=Reading(last_check_valid=True))], True),
+    "after a power cut": ([AHEAD, primary(reading=LONG_AGO), replica("a", uptime=timedelta(seconds=5))], True),
+}
+
+
+@pytest.mark.parametrize(("servers", "waits"), WAITS.values(), ids=WAITS)
+def test_known_loss_waits_for_replicas(servers: list[Instance], waits: bool) -> None:
+    cluster, loss = situation(*servers, automatic=True), Loss(LossState.UNKNOWN, MORE)
+    candidate = cluster.snapshot.instances[A]
+    assert bool(why_wait_for_replicas(cluster, candidate, loss)) is waits
+    assert not why_wait_for_replicas(replace(cluster, automatic=False), candidate, loss)
+    assert not why_wait_for_replicas(cluster, candidate, Loss(LossState.UNKNOWN))

@@ -1,0 +1,220 @@
+"""What holds for every procedure: its dry run equals its run, any leader completes it, and the guards apply."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from itertools import count
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from services.recovery.core.commands import Command
+from services.recovery.core.model.change import ChangeKind, ChangePlan
+from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
+from services.recovery.core.operations import ResetReplica, SetReadOnly, StopReplica
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.machine import PROCEDURES, RecoveryMachine
+from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
+from services.shared.registry.policy import LossRule
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance, PromotionRule
+from tests.support.recovery.driven import Crash, Journal, drive
+from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.topologies import (
+    ACKER,
+    CLUSTER,
+    NOW,
+    READ,
+    SEMI_SYNC,
+    UNREADABLE,
+    P,
+    gtids,
+    key,
+    planned,
+    primary,
+    replica,
+)
+
+POLICY = PlanningPolicy(recover_locked_semi_sync=True)
+
+
+def fleet_of(*servers: Instance) -> FakeFleet:
+    fleet = FakeFleet(*servers)
+    fleet.dead = {server.key for server in servers if not server.reading.last_check_valid}
+    return fleet
+
+
+def recovery_of(kind: RecoveryKind, **facts: Any) -> Recovery:
+    return Recovery("r-1", kind, CLUSTER, facts.pop("failed", P), started_by="ada", start_time=NOW, **facts)
+
+
+def run(fleet: FakeFleet, recovery: Recovery, policy: PlanningPolicy = POLICY, **options: Any) -> Recovery:
+    machine = RecoveryMachine(recovery, policy=policy)
+    drive(machine, machine.start(fleet.snapshot(), NOW), Journal(recovery), fleet, **options)
+    return machine.recovery
+
+
+def live(name: str, **facts: Any) -> Instance:
+    return replica(name, **{"io_state": ThreadState.ON, "lag": timedelta(), **facts})
+
+
+REPLICA = st.fixed_dictionaries(
+    {
+        "received": st.sampled_from([100, 100, 90]),
+        "executed": st.sampled_from([None, 80]),
+        "read_only": st.sampled_from([True, True, False]),
+        "promotion_rule": st.sampled_from([PromotionRule.NEUTRAL, PromotionRule.PREFER, PromotionRule.MUST_NOT]),
+        "reading": st.sampled_from([READ, READ, READ, UNREADABLE]),
+        "semi_sync": st.just(replace(ACKER, source_enabled=False)),
+    }
+)
+
+
+@given(
+    st.lists(REPLICA, min_size=1, max_size=4),
+    st.sampled_from([RecoveryKind.DEAD_PRIMARY, RecoveryKind.FORCED_FAILOVER, RecoveryKind.SWITCHOVER]),
+    st.sampled_from(LossRule),
+)
+def test_plan_and_run_have_the_same_statements_in_the_same_order(
+    replicas: list[dict[str, Any]], kind: RecoveryKind, rule: LossRule
+) -> None:
+    old_primary = primary(semi_sync=replace(SEMI_SYNC, clients=len(replicas)))
+    servers = [live(name, **facts) for name, facts in zip("abcd", replicas, strict=False)]
+    servers.append(old_primary if kind is RecoveryKind.DEAD_PRIMARY else replace(old_primary, reading=READ))
+    policy = PlanningPolicy(loss_rule=rule)
+
+    plan = planned(*servers, kind=kind, policy=policy, any_target=True)
+    recovery = run(fleet_of(*servers), recovery_of(kind, terms=Terms(choose_target=True)), policy)
+
+    assert recovery.state.promoted is (plan.chosen is not None), recovery.error
+    if plan.chosen is not None:
+        executed = [step for step in recovery.steps if step.state is not StepState.SKIPPED]
+        assert list(map(shown, plan.steps)) == list(map(shown, executed))
+        assert recovery.loss is not None
+        assert (plan.loss.state, plan.loss.gtid_set) == (recovery.loss.state, recovery.loss.gtid_set)
+
+
+def shown(step: Step) -> tuple[object, ...]:
+    return step.kind, step.instance, step.statements
+
+
+def change_of(server: Instance, *operations: Any) -> Recovery:
+    steps = numbered([step_on(server, StepKind.CHANGE, operations, lane=1)])
+    return recovery_of(
+        RecoveryKind.TOPOLOGY_CHANGE,
+        failed=server.key,
+        change=ChangePlan(ChangeKind.SET_READ_ONLY, CLUSTER, server.key, steps=steps),
+    )
+
+
+PROMOTED = replica("a", read_only=False, super_read_only=False, channels=())
+SCENARIOS = [
+    (recovery_of(RecoveryKind.DEAD_PRIMARY), [primary(), replica("a"), replica("b", 90, read_only=False)]),
+    (recovery_of(RecoveryKind.DEAD_PRIMARY), [primary(), PROMOTED, replica("b")]),
+    (
+        recovery_of(RecoveryKind.FORCED_FAILOVER),
+        [primary(reading=READ), live("a", received=95), live("b", received=90)],
+    ),
+    (recovery_of(RecoveryKind.SWITCHOVER), [primary(reading=READ), live("a")]),
+    (
+        recovery_of(RecoveryKind.DEAD_INTERMEDIATE, failed=key("i")),
+        [primary(reading=READ), replica("i", reading=UNREADABLE), replica("a", source=key("i"))],
+    ),
+    (recovery_of(RecoveryKind.FORMER_PRIMARY, successor=key("a")), [primary(reading=READ), PROMOTED]),
+    (recovery_of(RecoveryKind.REJOIN, successor=key("a")), [primary(reading=READ), PROMOTED]),
+    (recovery_of(RecoveryKind.RESTARTED_PRIMARY), [primary(reading=READ, read_only=True), live("a", read_only=False)]),
+    (
+        recovery_of(RecoveryKind.LOCKED_SEMI_SYNC),
+        [
+            primary(reading=READ, semi_sync=replace(SEMI_SYNC, clients=0)),
+            live("a", semi_sync=replace(ACKER, replica_enabled=False)),
+        ],
+    ),
+    (recovery_of(RecoveryKind.RECONNECT), [primary(), live("a")]),
+    (change_of(live("a"), StopReplica()), [primary(reading=READ), live("a")]),
+]
+
+
+def test_every_procedure_has_a_scenario() -> None:
+    assert {PROCEDURES[recovery.kind] for recovery, _ in SCENARIOS} == set(PROCEDURES.values())
+
+
+@pytest.mark.parametrize(("recovery", "servers"), SCENARIOS, ids=[recovery.kind.value for recovery, _ in SCENARIOS])
+@pytest.mark.parametrize("after", ["write", "command"])
+def test_next_leader_reaches_the_same_state_after_any_crash(
+    recovery: Recovery, servers: list[Instance], after: str
+) -> None:
+    undisturbed = fleet_of(*servers)
+    assert run(undisturbed, recovery).state is RecoveryState.SUCCEEDED
+    for crash_at in count():
+        fleet, journal = fleet_of(*servers), Journal(recovery, left=crash_at if after == "write" else 1000)
+        machine = RecoveryMachine(recovery, policy=POLICY)
+        try:
+            drive(
+                machine, machine.start(fleet.snapshot(), NOW), journal, fleet, crash_at if after == "command" else 1000
+            )
+            return
+        except Crash:
+            journal.left = 1000
+        steps = tuple(step_from_proto(step_to_proto(step)) for step in journal.recovery.steps)
+        machine = RecoveryMachine(recovery_from_proto(recovery_to_proto(journal.recovery), steps), policy=POLICY)
+        drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+        assert journal.recovery.state is RecoveryState.SUCCEEDED, (crash_at, journal.recovery.error)
+        assert fleet.servers == undisturbed.servers, crash_at
+
+
+@pytest.mark.parametrize("moment", [StepKind.FREEZE, StepKind.DRAIN, StepKind.PROMOTE])
+@pytest.mark.parametrize("received", [100, 90])
+def test_replica_that_is_promoted_by_hand_during_a_failover_stays_the_only_writer(
+    moment: StepKind, received: int
+) -> None:
+    fleet = fleet_of(primary(), replica("a"), replica("b", received))
+
+    def promote_by_hand(command: Command) -> None:
+        if command.step.kind is moment:
+            own = f"{gtids(received)},{replica('b').server_uuid}:1"
+            fleet.servers[key("b")] = replica(
+                "b", received, read_only=False, sql_state=ThreadState.OFF, executed_gtid_set=own
+            )
+
+    recovery = run(fleet, recovery_of(RecoveryKind.DEAD_PRIMARY), before=promote_by_hand)
+    assert fleet.writable() == ["b"]
+    assert fleet.published == ([key("b")] if received == 100 else []), recovery.error
+
+
+def test_record_names_the_exceptions_that_it_used() -> None:
+    (waiver,) = run(fleet_of(primary(), replica("a")), recovery_of(RecoveryKind.DEAD_PRIMARY)).waivers
+    assert waiver.startswith("p:3306 may still be writable")
+
+
+@pytest.mark.parametrize(
+    ("change", "other", "objection"),
+    [
+        (change_of(primary(), SetReadOnly(False)), PROMOTED, "a:3306 is writable"),
+        (change_of(primary(), SetReadOnly(False)), replica("a", 110, executed=100), "which p:3306 lacks"),
+        (change_of(replica("a"), ResetReplica()), replica("a", 110, executed=100), "in its relay log"),
+    ],
+)
+def test_guards_apply_to_a_change_that_was_planned_before(change: Recovery, other: Instance, objection: str) -> None:
+    fleet = fleet_of(primary(reading=READ, read_only=True), other)
+    assert objection in run(fleet, change).error
+    assert not fleet.statements
+
+
+@pytest.mark.parametrize("rule", [PromotionRule.NEUTRAL, PromotionRule.PREFER])
+def test_choice_counts_the_replicas_that_it_would_lose(rule: PromotionRule) -> None:
+    errant = f"{replica('a').server_uuid}:1"
+    nearest = replica("a", executed_gtid_set=f"{gtids(100)},{errant}", purged_gtid_set=errant, promotion_rule=rule)
+    plan = planned(primary(), nearest, replica("b", data_center="west"), replica("c", data_center="west"))
+    assert (plan.chosen, plan.lost_replicas) == (key("b"), ())
+
+
+def test_plan_for_a_busy_primary_allows_for_replicas_that_were_read_later() -> None:
+    servers = primary(reading=READ), live("a", received=105), live("b", received=110)
+    for kind in (RecoveryKind.SWITCHOVER, RecoveryKind.FORCED_TAKEOVER):
+        plan = planned(*servers, kind=kind, target=key("a"), policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
+        assert plan.chosen == key("a"), plan.refusal_reason
