@@ -186,7 +186,7 @@ async def measure_cost(found: Scene, seconds: float) -> None:
     """Measure what a fleet costs in which nothing fails."""
     await asyncio.sleep(5)  # The start has ended, not its last consequences.
     processes = {service.label: process.pid for service, process in found.node.processes.items()}
-    probing = children_of(processes["discovery"], "probe_worker")
+    probing = children_of(processes["discovery"], "probe.worker")
     processes |= {f"probing {number}": pid for number, pid in enumerate(probing, 1)}
     node = set(processes)
     processes["the scripted fleet"] = found.scripted.process.pid

@@ -1,6 +1,6 @@
 """What watching many servers costs: `RUNS=5 ENDPOINTS=1000 SHARE=0.2 SECONDS=30 python -m benchmarks.probe`.
 
-A few real servers respond at many endpoints (see `addressed_fleet`); discovery's prober, rounds, topology and store run
+A few real servers respond at many endpoints (see `addressed_fleet`); discovery's prober, poller, topology and store run
 in this process, without its gRPC server. `MODE` is a list of what to measure, all by default:
 
 - `poll`: all endpoints at the default poll: CPU per probe, memory per 1,000, staleness of every endpoint each second.

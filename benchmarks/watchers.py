@@ -18,8 +18,8 @@ from benchmarks.report import progress, report
 from benchmarks.scripted_fleet import ScriptedProber, fleet_of
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.core.model import Remembered
-from services.discovery.operator_queries import OperatorQueries
 from services.discovery.preflight_runner import PreflightRunner
+from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings

@@ -46,7 +46,7 @@ from services.shared.topology.convert import (
     instance_to_proto,
     key_from_proto,
     key_to_proto,
-    renewal_from_proto,
+    reading_update_from_proto,
     snapshot_from_proto,
 )
 from services.shared.topology.key import InstanceKey
@@ -74,7 +74,7 @@ def event_from_proto(message: discovery_pb2.WatchTopologyResponse) -> TopologyEv
             known = message.progress.HasField("staleness")
             return TopologyProgress(
                 duration_from_proto(message.progress.staleness) if known else None,
-                tuple(renewal_from_proto(each) for each in message.progress.readings),
+                tuple(reading_update_from_proto(each) for each in message.progress.readings),
             )
         case _:
             return None

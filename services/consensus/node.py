@@ -23,16 +23,16 @@ from services.consensus.core.state.machine import Machine
 from services.consensus.group_changes import GroupAdministration, GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.member_loop import EXIT_HALTED, MemberLoop
+from services.consensus.member_rejoin import Rejoin, RemoteGroup
 from services.consensus.ports import Report, Store, StoredState, TraceObserver
-from services.consensus.rejoin import Rejoin, RemoteGroup
 from services.consensus.server import DOMAIN, ERRORS, ApiServer
 from services.consensus.settings import ConsensusSettings, nanoseconds
 from services.consensus.store.writer import StoreWriter
 from services.consensus.store_health import StoreStatistics, StoreWatch
 from services.consensus.tracing import CommandSpans, Trace
-from services.consensus.wire.forward import MethodTable
-from services.consensus.wire.handshake import group_versions
-from services.consensus.wire.transport import PeerTransport
+from services.consensus.transport.forward import MethodTable
+from services.consensus.transport.grpc_transport import PeerTransport
+from services.consensus.transport.handshake import group_versions
 from services.shared.runtime.clock import boot_id, boottime_ns
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.process import keep_loop_prompt

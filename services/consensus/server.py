@@ -22,10 +22,10 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core import errors
 from services.consensus.group_changes import GroupAdministration, GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
-from services.consensus.rejoin import Rejoin
+from services.consensus.member_rejoin import Rejoin
 from services.consensus.settings import ConsensusSettings
-from services.consensus.wire.forward import Forwarder, MethodTable
-from services.consensus.wire.handshake import MemberRemoved, PeerRefused, StoreForgotten, VersionMismatch
+from services.consensus.transport.forward import Forwarder, MethodTable
+from services.consensus.transport.handshake import MemberRemoved, PeerRefused, StoreForgotten, VersionMismatch
 from services.shared.runtime.clock import boot_id
 from services.shared.runtime.errors import InvalidField, NoLeader, NotLeader
 from services.shared.runtime.forwarding import ForwardInterceptor

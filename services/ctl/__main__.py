@@ -30,7 +30,7 @@ def run(arguments: Sequence[str]) -> int:
     """Run a command and return its exit code."""
     if _is_plain_probe(arguments):
         # Imported here and below, so that each command only imports what it needs.
-        from services.ctl.probe import probe
+        from services.ctl.health_check import probe
 
         return probe(arguments[1])
     return _run_command(arguments)

@@ -19,17 +19,17 @@ from services.discovery.core.model import Remembered
 from services.discovery.core.naming import Naming
 from services.discovery.group_stream import follow_consensus
 from services.discovery.metrics import make_gauges
-from services.discovery.operator_queries import OperatorQueries
 from services.discovery.own_host import OwnHost
 from services.discovery.peers import PeersInterceptor, learn
 from services.discovery.ports import Prober
 from services.discovery.preflight_runner import PreflightRunner
-from services.discovery.probe import PymysqlProber
+from services.discovery.probe.operator_queries import OperatorQueries
+from services.discovery.probe.prober import PymysqlProber
+from services.discovery.probe.worker_prober import WorkerProber
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
-from services.discovery.worker_prober import WorkerProber
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import SteadyClock
@@ -101,7 +101,7 @@ async def serve(
     interceptors = [PeersInterceptor(peers), *telemetry.interceptors]
     server = GrpcServer(settings, DOMAIN, ERRORS, (SERVICE,), interceptors=interceptors, audit=audit)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
-    reading = OperatorQueries(connection, settings.query_lane)
+    reading = OperatorQueries(connection, settings.query_pool_size)
     inspection = PreflightRunner(app, reading, settings.recovery_mysql_user, settings.recovery_replication_user)
     servicer = DiscoveryServicer(app, HistoryQueries(store), resolver_of_callers, inspection)
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(servicer, server.grpc)
@@ -110,9 +110,9 @@ async def serve(
     local = PymysqlProber(probing, settings.pool_sizes, clock, app.on_signal)
     prober = WorkerProber(local, clock, app.on_signal, settings.probe_processes)
     connection = replace(probing, read_timeout=settings.query_timeout, program_name="primacy-query")
-    queries = OperatorQueries(connection, settings.query_lane)
+    queries = OperatorQueries(connection, settings.query_pool_size)
     connection = replace(connection, read_timeout=settings.write_probe_timeout, program_name="primacy-write-probe")
-    writes = OperatorQueries(connection, settings.query_lane)
+    writes = OperatorQueries(connection, settings.query_pool_size)
     directory_read = asyncio.Event()
     try:
         async with asyncio.TaskGroup() as tasks:

@@ -1,8 +1,8 @@
 """The use cases of discovery: keeps the topology up to date, and serves it and its history.
 
-`Rounds` probes servers, `Bursts` examines suspected failures, and `Publisher` distributes changes; this module
-contains the methods for clients. Everything runs in the event loop; only probes and the writer of the store use
-threads.
+`Poller` probes servers, `ConfirmationProbes` examines suspected failures, and `Publisher` distributes changes;
+this module contains the methods for clients. Everything runs in the event loop; only probes and the writer of the
+store use threads.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from services.discovery.core.model import (
 from services.discovery.core.naming import HostName, Naming
 from services.discovery.core.problems import InstanceFilter, problem_text
 from services.discovery.core.topology import Topology
+from services.discovery.polling import Poller
 from services.discovery.ports import Clock, History, Prober, QueryRunner, Resolver, Store
 from services.discovery.publisher import Publisher
-from services.discovery.rounds import Rounds
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
@@ -81,7 +81,7 @@ class DiscoveryApp:
         self._writing = WriteProber(settings, clock, self._topology, self._publisher)
         self._name_keeping = NameRefresher(clock, self._topology, self._publisher)
         guarded = (self._classifier, self._writing)
-        self._rounds = Rounds(settings, clock, self._topology, self._publisher, self._ready, *guarded, filters)
+        self._poller = Poller(settings, clock, self._topology, self._publisher, self._ready, *guarded, filters)
 
     async def run(
         self,
@@ -104,7 +104,7 @@ class DiscoveryApp:
                 self._classifier.start(tasks, queries)
             if writes is not None:
                 self._writing.start(tasks, writes)
-            await self._rounds.run(prober)
+            await self._poller.run(prober)
 
     @property
     def ready(self) -> bool:
@@ -124,7 +124,7 @@ class DiscoveryApp:
     @property
     def serving(self) -> bool:
         """Whether the service is healthy: it is ready, the store works, and not every server rejects the account."""
-        refused = [failure.kind is FailureKind.ACCESS_DENIED for failure in self._rounds.failures.values()]
+        refused = [failure.kind is FailureKind.ACCESS_DENIED for failure in self._poller.failures.values()]
         everywhere = bool(refused) and all(refused) and len(refused) >= len(self._topology.instances)
         return self.ready and self._store.healthy and not everywhere
 
@@ -141,18 +141,18 @@ class DiscoveryApp:
     def note_changed(self, keys: Iterable[InstanceKey]) -> None:
         """Probe known servers that a recovery has changed now, before their next regular probe."""
         known = {self.known_under(key) for key in keys}
-        self._rounds.probe_soon(known & self._topology.instances.keys())
+        self._poller.probe_soon(known & self._topology.instances.keys())
 
     def apply_registry(self, registry: Registry) -> None:
         """Apply the registry entries about instances and clusters."""
         self._publisher.publish(self._topology.apply_registry(registry, self._clock.utc_now()), urgent=True)
 
     def _probe_cluster(self, cluster_id: str) -> None:
-        self._rounds.probe_soon(self._topology.members(cluster_id))
+        self._poller.probe_soon(self._topology.members(cluster_id))
 
     def on_signal(self, key: InstanceKey, cause: SuspicionCause) -> None:
         """Handle an idle connection that was closed, or on which the server sent data without a request."""
-        self._rounds.suspect(key, cause)
+        self._poller.suspect(key, cause)
 
     async def discover(self, key: InstanceKey) -> tuple[Instance, frozenset[InstanceKey]]:
         """Probe a server and all servers reachable from it; return it and every instance found.
@@ -160,9 +160,9 @@ class DiscoveryApp:
         Raises:
             InstanceUnreachable, AccountRefused, InstanceNotRead: The server is unknown and cannot be read.
         """
-        await self._rounds.wait_started()
-        self._rounds.try_out(key)
-        first = await self._rounds.probe(key, ProbeDepth.FULL)
+        await self._poller.wait_started()
+        self._poller.try_out(key)
+        first = await self._poller.probe(key, ProbeDepth.FULL)
         if first is None:
             self._refuse_unless_seen(key, ProbeFailure(FailureKind.TIMEOUT, 0, "too many probes are queued; try again"))
         elif isinstance(first.outcome, ProbeFailure):
@@ -172,7 +172,7 @@ class DiscoveryApp:
         while frontier - crawled:
             batch = sorted(frontier - crawled)
             crawled.update(batch)
-            await asyncio.wait([self._rounds.probe(one, ProbeDepth.FULL) for one in batch])
+            await asyncio.wait([self._poller.probe(one, ProbeDepth.FULL) for one in batch])
             frontier = set().union(*(self._known_neighbours(one) for one in batch))
         return self.instance(key), frozenset(crawled & self._topology.instances.keys())
 
@@ -180,7 +180,7 @@ class DiscoveryApp:
         known = self._topology.instances.get(key)
         if known is not None and known.reading.last_seen_time is not None:
             return
-        self._rounds.give_up(key)
+        self._poller.give_up(key)
         if failure.kind is FailureKind.ACCESS_DENIED:
             raise AccountRefused(str(key), failure.number, failure.problem)
         if failure.kind in (FailureKind.REFUSED, FailureKind.SATURATED):
@@ -189,7 +189,7 @@ class DiscoveryApp:
 
     def _known_neighbours(self, key: InstanceKey) -> set[InstanceKey]:
         near = {*self._topology.neighbours(key), *(replica.key for replica in self._topology.replicas(key))}
-        return {one for one in near if self._rounds.is_followed(one)}
+        return {one for one in near if self._poller.is_followed(one)}
 
     def discover_many(self, keys: Iterable[InstanceKey]) -> tuple[int, dict[InstanceKey, str]]:
         """Schedule probes of many servers; return how many were accepted, and why the others were not."""
@@ -197,7 +197,7 @@ class DiscoveryApp:
         wanted = set(keys)
         for key in sorted(wanted):
             try:
-                self._rounds.add(key)
+                self._poller.add(key)
             except EndpointIgnored as error:
                 refused[key] = error.reason
         return len(wanted) - len(refused), refused
@@ -208,9 +208,9 @@ class DiscoveryApp:
         Raises:
             InstanceUnknown: It is not known.
         """
-        await self._rounds.wait_started()
+        await self._poller.wait_started()
         self.instance(key)
-        await self._rounds.probe_again(self.known_under(key))
+        await self._poller.probe_again(self.known_under(key))
         return self.instance(key)
 
     def forget(self, key: InstanceKey) -> None:
@@ -219,9 +219,9 @@ class DiscoveryApp:
         Raises:
             InstanceUnknown: It is not known.
         """
-        if not self._rounds.is_followed(key):
+        if not self._poller.is_followed(key):
             raise InstanceUnknown(str(key))
-        self._rounds.forget(key)
+        self._poller.forget(key)
 
     def forget_cluster(self, cluster: str) -> list[InstanceKey]:
         """Forget all instances of a cluster (id or exact alias); return them.
@@ -231,7 +231,7 @@ class DiscoveryApp:
         """
         members = sorted(self._topology.members(self._cluster_id(cluster)))
         for key in members:
-            self._rounds.forget(key)
+            self._poller.forget(key)
         return members
 
     def cluster(self, cluster: str) -> Cluster:
@@ -251,7 +251,7 @@ class DiscoveryApp:
 
     def status(self) -> Status:
         """Return the status of the prober of this node."""
-        return self._rounds.status()
+        return self._poller.status()
 
     def instance(self, key: InstanceKey) -> Instance:
         """Return a known instance as last read.
@@ -357,7 +357,7 @@ class DiscoveryApp:
     @property
     def staleness(self) -> timedelta:
         """Time since the end of the last probe of any server."""
-        return timedelta(microseconds=(self._clock.boottime_ns() - self._rounds.last_probe_ns) / 1000)
+        return timedelta(microseconds=(self._clock.boottime_ns() - self._poller.last_probe_ns) / 1000)
 
 
 class HistoryQueries:

@@ -80,12 +80,10 @@ report_to_proto = mapping(Report, pb.PreflightResponse, names={"rule_count": "ch
 
 mapping(
     PoolState,
-    pb.LaneStatus,
+    pb.PoolStatus,
     names={"places": "place_count", "running": "running_count", "waiting": "waiting_count"},
 )
-_status_to_proto = mapping(
-    Status, pb.GetDiscoveryStatusResponse, names={"pools": "lanes", "refused": ""}, without=("refused",)
-)[0]
+_status_to_proto = mapping(Status, pb.GetDiscoveryStatusResponse, names={"refused": ""}, without=("refused",))[0]
 
 
 def status_to_proto(status: Status) -> pb.GetDiscoveryStatusResponse:

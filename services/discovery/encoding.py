@@ -22,10 +22,10 @@ from services.discovery.core.change import has_only_moved
 from services.discovery.core.feed import Revised
 from services.discovery.core.model import Delta, TopologyTooLarge
 from services.shared.runtime.mapping import duration_to_proto
-from services.shared.topology.convert import cluster_to_proto, renewal_to_proto, snapshot_to_proto
+from services.shared.topology.convert import cluster_to_proto, reading_update_to_proto, snapshot_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import renewal_of
+from services.shared.topology.reading_update import reading_update_of
 from services.shared.topology.snapshot import TopologySnapshot
 
 _Item = TypeVar("_Item")
@@ -83,7 +83,7 @@ class EncodedInstances:
     def roughly(self, instance: Instance) -> tuple[bytes, pb.ReadingUpdate | None]:
         """Return the cached encoding of an instance, and an update of its times and positions; None = no changes."""
         known, form = self._form(instance, may_have_moved=True)
-        return form, None if known is instance else renewal_to_proto(renewal_of(instance, moved=True))
+        return form, None if known is instance else reading_update_to_proto(reading_update_of(instance, moved=True))
 
     def _form(self, instance: Instance, *, may_have_moved: bool) -> tuple[Instance, bytes]:
         kept = self._kept.get(instance.key)
@@ -202,9 +202,9 @@ def _deltas(delta: Delta, encoded: EncodedInstances) -> Iterator[bytes]:
 
 
 def _updates(delta: Delta, staleness: timedelta) -> Iterator[bytes]:
-    moved = (renewal_of(delta.changed[key], moved=True) for key in delta.moved)
+    moved = (reading_update_of(delta.changed[key], moved=True) for key in delta.moved)
     head = pb.Progress(staleness=duration_to_proto(staleness)).SerializeToString()
-    newer = map(renewal_to_proto, chain(moved, map(renewal_of, delta.renewed.values())))
+    newer = map(reading_update_to_proto, chain(moved, map(reading_update_of, delta.renewed.values())))
     for forms, _ in _batches(newer, pb.ReadingUpdate.SerializeToString):
         if forms:
             yield embedded(_PROGRESS, b"".join((head, *(embedded(_READINGS, form) for form in forms))))

@@ -77,13 +77,13 @@ class DiscoverySettings(MysqlAccess):
     connect_timeout: Duration = timedelta(seconds=1)
     """Timeout of a connection attempt to a server."""
 
-    # Probes and their lanes.
+    # Probes and their pools.
     probe_timeout: Duration = timedelta(milliseconds=1500)
     """Deadline of a routine probe, after which its connection is closed."""
-    healthy_lane: Annotated[int, Field(ge=1)] = 64
+    healthy_pool_size: Annotated[int, Field(ge=1)] = 64
     """Maximum number of concurrent probes of servers whose last probe succeeded. The default is enough for 10,000
-    servers with the default `poll` and a response time of 30 ms. Primaries and bursts have separate lanes."""
-    suspect_lane: Annotated[int, Field(ge=1)] = 16
+    servers with the default `poll` and a response time of 30 ms. Primaries and bursts have separate pools."""
+    suspect_pool_size: Annotated[int, Field(ge=1)] = 16
     """Maximum number of concurrent probes of servers whose last probe failed, so that these do not delay healthy
     ones."""
 
@@ -164,7 +164,7 @@ class DiscoverySettings(MysqlAccess):
     of the lag that the server reports."""
     query_timeout: Duration = timedelta(seconds=1)
     """Timeout of a classification query; a failed query is retried after a minute."""
-    query_lane: Annotated[int, Field(ge=1)] = 4
+    query_pool_size: Annotated[int, Field(ge=1)] = 4
     """Maximum number of servers on which such queries run at the same time."""
     data_center_pattern: str = ""
     """Regular expression for the host name; the data centre is its first group, or else the whole match."""
@@ -221,7 +221,12 @@ class DiscoverySettings(MysqlAccess):
     @property
     def pool_sizes(self) -> Mapping[Pool, int]:
         """The maximum number of concurrent probes in each pool. Each hanging primary occupies one slot."""
-        return {Pool.BURST: 256, Pool.PRIMARY: 64, Pool.ROUTINE: self.healthy_lane, Pool.SUSPECT: self.suspect_lane}
+        return {
+            Pool.BURST: 256,
+            Pool.PRIMARY: 64,
+            Pool.ROUTINE: self.healthy_pool_size,
+            Pool.SUSPECT: self.suspect_pool_size,
+        }
 
     @property
     def limits(self) -> Limits:

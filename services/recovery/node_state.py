@@ -22,7 +22,7 @@ from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import Renewal, renewed
+from services.shared.topology.reading_update import ReadingUpdate, renewed
 from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
 
 T = TypeVar("T")
@@ -100,7 +100,7 @@ class NodeState:
         self._topology.change(changed, removed, revision=revision)
         self._topology.change_clusters(clusters, removed_clusters)
 
-    def renew_topology(self, renewals: Iterable[Renewal]) -> Sequence[Instance]:
+    def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
         """Update the readings of unchanged instances, and return these; unknown instances are ignored."""
         known = ((self._topology.instance(each.key), each) for each in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]

@@ -39,7 +39,7 @@ from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, ObserverStanding
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import renewed
+from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import TopologySnapshot
 
 TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
@@ -79,17 +79,17 @@ class Analyst:
         """Apply an event from discovery; return the changes of findings, or None."""
         clusters: Iterable[str] = ()
         match event:
-            case TopologyProgress(staleness, renewals):
+            case TopologyProgress(staleness, updates):
                 if staleness is not None:
                     self._note_evidence(now - staleness)
-                if not renewals:
+                if not updates:
                     return None
                 known = self._view.instances
-                changed = [renewed(known[each.key], each) for each in renewals if each.key in known]
+                changed = [renewed(known[each.key], each) for each in updates if each.key in known]
                 touched = set(filter(self._depends_on_positions, self._view.renew(changed)))
                 for instance in changed:
                     self._note(instance)
-                self._reviewer.note_moved(each.key for each in renewals if each.positions is not None)
+                self._reviewer.note_moved(each.key for each in updates if each.positions is not None)
                 return self._judge(touched, now, review=False)
             case TopologySnapshot():
                 clusters = self._view.clusters.keys() | event.clusters.keys()

@@ -16,7 +16,7 @@ from services.shared.registry.observers import Observation
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import Renewal
+from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.snapshot import Cluster
 
 
@@ -273,4 +273,4 @@ class TopologyProgress:
     """
 
     staleness: timedelta | None = None
-    renewals: tuple[Renewal, ...] = ()
+    updates: tuple[ReadingUpdate, ...] = ()

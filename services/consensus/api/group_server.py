@@ -17,7 +17,7 @@ from services.consensus.api.journal_server import PROGRESS_S
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupAdministration, GroupChange, GroupChanges
-from services.consensus.rejoin import Rejoin
+from services.consensus.member_rejoin import Rejoin
 
 _DEFAULT_HOLD: Final = timedelta(seconds=10)
 """Default time for which a member does not campaign after stepping down."""

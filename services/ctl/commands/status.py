@@ -30,9 +30,9 @@ from services.ctl.client import (
 )
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import CtlError, Exit
+from services.ctl.health_check import EXIT_CODES, NOT_SERVING, SERVING, UNKNOWN, UNREACHABLE, http_health
 from services.ctl.nodes import NodeAddress, Service
 from services.ctl.output import OutputFormat, json_line
-from services.ctl.probe import EXIT_CODES, NOT_SERVING, SERVING, UNKNOWN, UNREACHABLE, http_health
 from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
 from services.ctl.text import Line
 from services.ctl.views.status import (

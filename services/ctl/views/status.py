@@ -13,7 +13,7 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
-from services.ctl.probe import SERVING
+from services.ctl.health_check import SERVING
 from services.ctl.text import (
     Cell,
     Line,

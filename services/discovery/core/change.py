@@ -11,7 +11,7 @@ from typing import Any, Final
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
-from services.shared.topology.renewal import ChannelPositions, ChannelRenewal, Positions
+from services.shared.topology.reading_update import ChannelPositions, ChannelUpdate, Positions
 from services.shared.topology.server import SemiSync
 
 _Getter = Callable[[Any], Any]
@@ -35,7 +35,7 @@ _OWN_PROGRESS: Final = (
     "grey",
 )
 _POSITIONS: Final = Positions.__struct_fields__
-_CHANNEL_RENEWED: Final = ChannelRenewal.__struct_fields__
+_CHANNEL_RENEWED: Final = ChannelUpdate.__struct_fields__
 _CHANNEL_POSITIONS: Final = ChannelPositions.__struct_fields__
 _CHANNEL_PROGRESS: Final = (
     "lag",
@@ -102,7 +102,7 @@ def is_urgent(old: Instance | None, new: Instance) -> bool:
     )
 
 
-def is_renewal(old: Instance, new: Instance) -> bool:
+def is_reading_update(old: Instance, new: Instance) -> bool:
     """Return whether a newer successful reading shows an unchanged instance, except for times."""
     return _succeeded_alike(old, new) and _are_same(old, new, _instance_kept, _semi_sync_kept, _channel_kept)
 

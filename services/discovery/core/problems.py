@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 
-from services.discovery.core.grey import grey_problems
+from services.discovery.core.freshness import is_recent
+from services.discovery.core.grey_failures import grey_problems
 from services.discovery.core.model import Limits
-from services.discovery.core.reading import is_recent
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.server import Flavor, GroupMemberState

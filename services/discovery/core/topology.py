@@ -13,14 +13,21 @@ from datetime import datetime, timedelta
 from itertools import islice
 from typing import Final
 
-from services.discovery.core import reading as readings
-from services.discovery.core.change import has_only_moved, is_renewal, is_urgent, shows_new_positions, shows_the_same
+from services.discovery.core import freshness
+from services.discovery.core.change import (
+    has_only_moved,
+    is_reading_update,
+    is_urgent,
+    shows_new_positions,
+    shows_the_same,
+)
 from services.discovery.core.classification import Annotations, Classification, Classifiers
 from services.discovery.core.clusters import Clusters
 from services.discovery.core.endpoints import Endpoints
 from services.discovery.core.errant import Comparison
 from services.discovery.core.feed import Gathered
-from services.discovery.core.grey import LatencyTrend, after_write, grey_state, is_saturated
+from services.discovery.core.freshness import outdated_since, unchecked_since
+from services.discovery.core.grey_failures import LatencyTrend, after_write, grey_state, is_saturated
 from services.discovery.core.membership import Membership
 from services.discovery.core.model import (
     Delta,
@@ -33,14 +40,13 @@ from services.discovery.core.model import (
 )
 from services.discovery.core.naming import LookupResult, Names, Naming, leads_elsewhere
 from services.discovery.core.problems import IdentityProblems, problems_of
-from services.discovery.core.reading import outdated_since, unchecked_since
 from services.discovery.core.replication_graph import Graph, Roles, edges
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
-from services.shared.topology.renewal import with_age, with_positions_of, with_times_of
+from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
 from services.shared.topology.server import GreyState
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
@@ -98,7 +104,7 @@ class Topology:
         key, now = result.key, result.finish_time
         old = self.instances.get(key, Instance(key))
         if isinstance(result.outcome, ProbeFailure):
-            reading = readings.after_failure(old.reading, now, result.outcome, self._limits)
+            reading = freshness.after_failure(old.reading, now, result.outcome, self._limits)
             return self._update(old, now, reading)
         self._comparison.note_read(key, result.started_ns, result.finished_ns)
         self._read.pop(key, None)
@@ -111,7 +117,7 @@ class Topology:
             self._trends[key] = self._trends.get(key, LatencyTrend()).after(result.latency)
         slow = result.latency > self._limits.slow
         gaps = (*result.gaps, *self._annotations.gaps(key))
-        reading = readings.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
+        reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
         known = self._as_recent(old)
         if same_place and result.depth is not ProbeDepth.FULL and self._is_well(known, reading):
             delta = None
@@ -157,10 +163,10 @@ class Topology:
         old = self.instances.get(key)
         if old is None:
             return Delta()
-        return self._update(old, now, readings.while_hanging(old.reading, now, self._limits))
+        return self._update(old, now, freshness.while_hanging(old.reading, now, self._limits))
 
     def note_write(self, key: InstanceKey, number: int | None, latency: timedelta, now: datetime) -> Delta:
-        """Record the result of a write probe (see `grey.write_state`); ignored for an unknown instance."""
+        """Record the result of a write probe (see `grey_failures.write_state`); ignored for an unknown instance."""
         if key not in self.instances:
             return Delta()
         before = self._writes.get(key, GreyState())
@@ -198,7 +204,7 @@ class Topology:
         changes.add(self._publish([key for key in over if key in self.instances], now))
         if self._next_registry_change is not None and self._next_registry_change <= now:
             changes.add(self.apply_registry(self._annotations.registry, now))
-        unchecked = unchecked_since(self.instances.values(), now - readings.RECENT_POLLS * self._limits.poll)
+        unchecked = unchecked_since(self.instances.values(), now - freshness.RECENT_POLLS * self._limits.poll)
         changes.add(self._publish(list(unchecked), now))
         return changes.delta()
 
@@ -213,7 +219,7 @@ class Topology:
         read = (self.instances[key] for key in self._read if key in self.instances)
         old = outdated_since(read, now, self._limits, pause)
         for instance in list(islice(old, MOST_EXPIRED)):
-            reading = readings.outdated(instance.reading)
+            reading = freshness.outdated(instance.reading)
             if instance.problems or not reading.outdated or self._roles.depend_on(instance):
                 changes.add(self._update(instance, now, reading))
                 continue
@@ -445,7 +451,7 @@ class Topology:
             mine = raw is not None and raw.key == key
             derived = self._derived(raw if mine and raw is not None else old, now, reading if mine else None)
             if derived != old:
-                if is_renewal(old, derived):
+                if is_reading_update(old, derived):
                     renewed[key] = derived
                 else:
                     changed[key] = derived

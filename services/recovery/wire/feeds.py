@@ -24,7 +24,12 @@ from services.recovery.messages.convert import judged_in, leadership_from_proto,
 from services.recovery.node_state import NodeState
 from services.recovery.wire.consensus_client import ConsensusClient
 from services.shared.runtime.grpc_client import follow, resubscribe
-from services.shared.topology.convert import cluster_from_proto, instance_from_proto, key_from_proto, renewal_from_proto
+from services.shared.topology.convert import (
+    cluster_from_proto,
+    instance_from_proto,
+    key_from_proto,
+    reading_update_from_proto,
+)
 from services.shared.topology.follower import TopologyFollower
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -145,7 +150,7 @@ class Feeds:
                     set(delta.removed_cluster_ids),
                 )
             case "progress" if message.progress.readings:
-                _read_ahead(self._node_state.renew_topology(map(renewal_from_proto, message.progress.readings)))
+                _read_ahead(self._node_state.renew_topology(map(reading_update_from_proto, message.progress.readings)))
                 return  # Nothing to decide: only times and positions have changed, several hundred times a second.
             case _:
                 return

@@ -12,7 +12,7 @@ from services.shared.runtime.mapping import convert_with, enum_mapping, mapping,
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Problem, PromotionRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import Renewal
+from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
@@ -34,7 +34,7 @@ flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)
 rule_to_proto, rule_from_proto = enum_mapping(PromotionRule, pb.PromotionRule.DESCRIPTOR, PromotionRule.NEUTRAL)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)
 instance_to_proto, instance_from_proto = mapping(Instance, pb.Instance)
-renewal_to_proto, renewal_from_proto = mapping(Renewal, discovery_pb2.ReadingUpdate)
+reading_update_to_proto, reading_update_from_proto = mapping(ReadingUpdate, discovery_pb2.ReadingUpdate)
 cluster_to_proto, cluster_from_proto = mapping(Cluster, pb.Cluster)
 
 

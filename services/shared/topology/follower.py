@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from primacy.discovery.v1 import discovery_pb2 as pb
 
-from services.shared.topology.convert import renewal_from_proto, snapshot_from_proto
+from services.shared.topology.convert import reading_update_from_proto, snapshot_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import renewed
+from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 
@@ -39,7 +39,7 @@ class TopologyFollower:
             self._revision = message.revision or self._revision
             return snapshot_from_proto(message.snapshot) if kind == "snapshot" else None
         part = snapshot_from_proto(message.snapshot_part.part)
-        newer = map(renewal_from_proto, message.snapshot_part.readings)
+        newer = map(reading_update_from_proto, message.snapshot_part.readings)
         self._instances |= part.instances
         self._instances |= {each.key: renewed(part.instances[each.key], each) for each in newer}
         self._clusters |= part.clusters

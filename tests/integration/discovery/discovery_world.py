@@ -17,12 +17,12 @@ from services.shared.topology.convert import (
     cluster_from_proto,
     instance_from_proto,
     key_from_proto,
-    renewal_from_proto,
+    reading_update_from_proto,
     snapshot_from_proto,
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import renewed
+from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.standalone import StandaloneService
@@ -92,7 +92,7 @@ class Watch:
             snapshot = snapshot_from_proto(message.snapshot)
             self.instances, self.clusters = dict(snapshot.instances), dict(snapshot.clusters)
         elif kind == "progress":
-            for each in map(renewal_from_proto, message.progress.readings):
+            for each in map(reading_update_from_proto, message.progress.readings):
                 self.instances[each.key] = renewed(self.instances[each.key], each)
                 self.renewals += 1
         elif kind == "delta":

@@ -13,7 +13,7 @@ import pytest
 
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import Pool, Rank, Slot
-from services.discovery.worker_prober import WorkerProber
+from services.discovery.probe.worker_prober import WorkerProber
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -80,12 +80,12 @@ async def test_servers_of_a_process_that_ends_or_hangs_are_probed_here_until_it_
 ) -> None:
     clock = ShiftedClock()
     async with probing(clock) as prober:
-        (first,) = children_of(os.getpid(), "probe_worker")
+        (first,) = children_of(os.getpid(), "probe.worker")
         os.kill(first, by)
         pending = asyncio.create_task(failures(prober))
         await asyncio.sleep(0)
         clock.ahead_s += 6
         assert await asyncio.wait_for(pending, 5) == 0
         await eventually(lambda: all_fail(prober), within=20)
-        assert children_of(os.getpid(), "probe_worker") not in ([first], [])
-    assert children_of(os.getpid(), "probe_worker") == []
+        assert children_of(os.getpid(), "probe.worker") not in ([first], [])
+    assert children_of(os.getpid(), "probe.worker") == []

@@ -16,7 +16,7 @@ from pymysql.constants import COMMAND
 from services.discovery.core.classification import Classification, classified
 from services.discovery.core.model import ProbeDepth
 from services.discovery.core.statements import SELECT_DUMP_UUIDS, statements_for
-from services.discovery.operator_queries import OperatorQueries
+from services.discovery.probe.operator_queries import OperatorQueries
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.change_source import ChannelConfig, change_source
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection

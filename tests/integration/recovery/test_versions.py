@@ -11,7 +11,7 @@ import pytest
 
 from services.discovery.core.model import ProbeDepth
 from services.discovery.core.preflight.rule import queries
-from services.discovery.session import Session
+from services.discovery.probe.session import Session
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy

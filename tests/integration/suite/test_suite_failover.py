@@ -68,13 +68,13 @@ async def test_primary_that_dies_with_a_probing_process_is_replaced(lab: Lab, tm
     async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
         await suite.settled(fleet)
         discovery = suite.node(1).processes[Service.DISCOVERY]
-        processes = await eventually(lambda: children_of(discovery.pid, "probe_worker"), within=10)
+        processes = await eventually(lambda: children_of(discovery.pid, "probe.worker"), within=10)
         os.kill(processes[0], signal.SIGKILL)
         await eventually(lambda: "discovery.worker_ended" in discovery.log, within=10)
         assert await suite.node(1).knows(fleet), "the end of a process is no failure of a server"
         fleet.primary.kill()
         await assert_failed_over(suite, fleet, fleet.primary)
-        now = await eventually(lambda: children_of(discovery.pid, "probe_worker"), within=10)
+        now = await eventually(lambda: children_of(discovery.pid, "probe.worker"), within=10)
         assert processes[0] not in now
 
 

@@ -14,7 +14,7 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.state.commands import Command, GrantLease
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.server import DOMAIN, ERRORS
-from services.consensus.wire.forward import MethodTable
+from services.consensus.transport.forward import MethodTable
 from services.recovery.core.model.recovery import Record
 from services.recovery.messages.convert import record_from_proto
 from services.recovery.wire.consensus_client import ConsensusClient

@@ -11,7 +11,7 @@ from typing import Final
 from services.analysis.app import FULL_PASS_SLICE
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta, TopologyProgress
-from services.shared.topology.renewal import renewal_of
+from services.shared.topology.reading_update import reading_update_of
 from tests.support.recovery.large_fleet import LargeFleet
 from tests.support.recovery.topologies import NOW
 
@@ -54,6 +54,6 @@ def test_new_positions_of_healthy_servers_cost_little() -> None:
     healthy = LargeFleet.of(SERVERS)
     analyst = Analyst(AnalysisLimits())
     analyst.take(healthy.snapshot, NOW)
-    renewals = [renewal_of(each, moved=True) for each in healthy.snapshot.instances.values()]
+    renewals = [reading_update_of(each, moved=True) for each in healthy.snapshot.instances.values()]
     turns = [TopologyProgress(timedelta(), tuple(renewals[turn::100])) for turn in range(100)]
     assert cpu_s(lambda: [analyst.take(each, NOW) for each in turns]) < 0.1, "0.03 s; it was 0.5 s"

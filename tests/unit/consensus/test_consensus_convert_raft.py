@@ -22,7 +22,7 @@ from services.consensus.core.raft.messages import (
     VoteResponse,
 )
 from services.consensus.core.raft.model import Entry, EntryKind, StoreHealth
-from services.consensus.wire.convert_raft import (
+from services.consensus.transport.convert_raft import (
     MalformedFrame,
     StreamMessage,
     frame_of,

@@ -14,9 +14,9 @@ from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.core.errors import MemberDoesNotLead, OutcomeUnknown, RecoveryClosed
 from services.consensus.server import ERRORS
-from services.consensus.wire.forward import MAX_CALLS, Forwarder, ForwardHandler, MethodTable
-from services.consensus.wire.snapshot_transfer import Route
-from services.consensus.wire.transport import SERVER_OPTIONS
+from services.consensus.transport.forward import MAX_CALLS, Forwarder, ForwardHandler, MethodTable
+from services.consensus.transport.grpc_transport import SERVER_OPTIONS
+from services.consensus.transport.snapshot_transfer import Route
 from services.shared.runtime.callers import SERVICE, Caller, current_caller, set_caller
 from services.shared.runtime.errors import InvalidField, NoLeader
 from services.shared.runtime.forwarding import NEVER, Forwarded, ForwardInterceptor

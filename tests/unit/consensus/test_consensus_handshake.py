@@ -10,7 +10,7 @@ import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 
 from services.consensus.core.raft.model import NO_MEMBERS, RaftMember, configuration_of
-from services.consensus.wire.handshake import Handshake, KnownGroup, MemberRemoved, PeerRefused, group_versions
+from services.consensus.transport.handshake import Handshake, KnownGroup, MemberRemoved, PeerRefused, group_versions
 
 MYSELF = pb.Hello(member_id=1, incarnation="i1", raft_endpoint="n1:14055", group_version_min=1, group_version_max=2)
 GROUP = configuration_of((RaftMember(1, name="node1"), RaftMember(2, "i2", name="node2"), RaftMember(3, name="node3")))
@@ -48,10 +48,10 @@ def test_member_is_let_in_and_remembered() -> None:
 
 def test_own_hello_says_what_this_member_is() -> None:
     handshake, _ = greeting_of(VIEW)
-    made = handshake.make(2, pb.Hello.LANE_DATA)
+    made = handshake.make(2, pb.Hello.STREAM_KIND_DATA)
     assert (made.group_id, made.member_id, made.to_member_id, made.incarnation) == ("g", 1, 2, "i1")
     assert (made.configuration_index, made.group_version_min, made.group_version_max) == (7, 1, 2)
-    assert (made.raft_endpoint, made.lane) == ("n1:14055", pb.Hello.LANE_DATA)
+    assert (made.raft_endpoint, made.stream_kind) == ("n1:14055", pb.Hello.STREAM_KIND_DATA)
 
 
 @pytest.mark.parametrize(

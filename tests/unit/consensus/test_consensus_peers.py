@@ -27,10 +27,10 @@ from services.consensus.core.raft.model import Configuration, RaftMember, config
 from services.consensus.core.raft.outputs import Outgoing
 from services.consensus.core.raft.status import Unreached
 from services.consensus.server import ERRORS
-from services.consensus.wire.handshake import Handshake, KnownGroup
-from services.consensus.wire.peer_stream import MAX_QUEUE, SendQueue
-from services.consensus.wire.peers import PeerAddress, PeerEvents, Peers
-from services.consensus.wire.transport import PendingVotes, RaftServicer
+from services.consensus.transport.grpc_transport import PendingVotes, RaftServicer
+from services.consensus.transport.handshake import Handshake, KnownGroup
+from services.consensus.transport.peer_stream import MAX_QUEUE, SendQueue
+from services.consensus.transport.peers import PeerAddress, PeerEvents, Peers
 from services.shared.runtime.grpc_server import ErrorInterceptor
 from tests.support.eventually import eventually
 

@@ -7,7 +7,7 @@ from google.protobuf import duration_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 
 from services.consensus.core.raft.model import MemberKind, RaftMember, configuration_of
-from services.consensus.rejoin import GroupSeen, group_seen, rejoin_blocker
+from services.consensus.member_rejoin import GroupSeen, group_seen, rejoin_blocker
 
 
 def seen(*unfit: int, changing: bool = False, lost_id: int = 2) -> GroupSeen:

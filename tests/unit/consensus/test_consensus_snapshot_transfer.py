@@ -16,8 +16,14 @@ from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.core.raft.model import LogMark
 from services.consensus.core.state.snapshot import SnapshotRefused
-from services.consensus.wire.handshake import PeerRefused
-from services.consensus.wire.snapshot_transfer import CHUNK_BYTES, RateLimit, Route, SnapshotReceiver, SnapshotTransfers
+from services.consensus.transport.handshake import PeerRefused
+from services.consensus.transport.snapshot_transfer import (
+    CHUNK_BYTES,
+    RateLimit,
+    Route,
+    SnapshotReceiver,
+    SnapshotTransfers,
+)
 
 DATA = bytes(range(256)) * 4096 + b"end"
 """A little more than four chunks."""

@@ -157,12 +157,12 @@ def test_filters_end_the_way_up_and_down() -> None:
                 watched.prober.answers[key(name)] = instance(name, "m")
             await asyncio.sleep(20)
             assert {one.host for one in watched.topology.instances} == {"m", "r"}
-            assert {one.host for one in watched.rounds.status().refused} == {"upstream", "tool1", "never"}
-            assert "ignore_sources" in watched.rounds.status().refused[key("upstream")]
+            assert {one.host for one in watched.poller.status().refused} == {"upstream", "tool1", "never"}
+            assert "ignore_sources" in watched.poller.status().refused[key("upstream")]
             with pytest.raises(EndpointIgnored):
-                watched.rounds.try_out(key("never"))
-            watched.rounds.try_out(key("tool1"))  # The way down ends there, but one may ask for it.
-            await watched.rounds.probe(key("tool1"), ProbeDepth.FULL)
+                watched.poller.try_out(key("never"))
+            watched.poller.try_out(key("tool1"))  # The way down ends there, but one may ask for it.
+            await watched.poller.probe(key("tool1"), ProbeDepth.FULL)
             assert key("tool1") in watched.topology.instances
 
     run_virtually(work())
@@ -177,7 +177,7 @@ def test_tool_that_reads_binary_logs_is_no_server() -> None:
             watched.prober.answers[key("x")] = replace(tool, channels=(channel,))
             await asyncio.sleep(10)
             assert key("x") not in watched.topology.instances
-            assert "cdc_reader" in watched.rounds.status().refused[key("x")]
+            assert "cdc_reader" in watched.poller.status().refused[key("x")]
 
     run_virtually(work())
 

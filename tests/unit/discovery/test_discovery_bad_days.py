@@ -14,8 +14,8 @@ import pytest
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import Pool, Rank, Slot
-from services.discovery.operator_queries import OperatorQueries
-from services.discovery.probe import PymysqlProber
+from services.discovery.probe.operator_queries import OperatorQueries
+from services.discovery.probe.prober import PymysqlProber
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.runtime.clock import SteadyClock
@@ -191,7 +191,7 @@ async def test_text_of_four_megabytes_is_cut(prober: PymysqlProber) -> None:
     assert [len(gap.problem) for gap in result.gaps] == [1024]
 
 
-async def test_hung_servers_fill_their_lane_and_no_other(prober: PymysqlProber) -> None:
+async def test_hung_servers_fill_their_pool_and_no_other(prober: PymysqlProber) -> None:
     reached = threading.Event()
 
     def told(client: socket.socket) -> None:
@@ -201,21 +201,21 @@ async def test_hung_servers_fill_their_lane_and_no_other(prober: PymysqlProber) 
     with listener(silent) as first, listener(silent) as second, listener(told) as third:
         long = timedelta(seconds=60)
         hung = [asyncio.create_task(probe(prober, key, SUSPECT, long)) for key in (first, second, third)]
-        await eventually(lambda: _lane(prober, Pool.SUSPECT) == (2, 1), within=10)
+        await eventually(lambda: _pool_usage(prober, Pool.SUSPECT) == (2, 1), within=10)
         with mysql_stand_in(Server()) as server:
             assert isinstance((await probe(prober, server.key, ROUTINE)).outcome, Instance)
         prober.hurry(third, Slot(Pool.BURST, Rank.PRIMARY))  # Somebody waits for it now: it begins at once.
         await eventually(reached.is_set, within=10)
-        assert _lane(prober, Pool.BURST) == (1, 0)
-        assert _lane(prober, Pool.SUSPECT) == (2, 0)
+        assert _pool_usage(prober, Pool.BURST) == (1, 0)
+        assert _pool_usage(prober, Pool.SUSPECT) == (2, 0)
         for key in (first, second, third):
             prober.forget(key)
         outcomes = [(await asyncio.wait_for(task, 20)).outcome for task in hung]
         assert all(isinstance(outcome, ProbeFailure) for outcome in outcomes)
-    await eventually(lambda: _lane(prober, Pool.SUSPECT) == (0, 0), within=10)
+    await eventually(lambda: _pool_usage(prober, Pool.SUSPECT) == (0, 0), within=10)
 
 
-async def test_servers_that_begin_to_hang_do_not_hold_up_the_others_of_their_lane(prober: PymysqlProber) -> None:
+async def test_servers_that_begin_to_hang_do_not_hold_up_the_others_of_their_pool(prober: PymysqlProber) -> None:
     with listener(silent) as first, listener(silent) as second, mysql_stand_in(Server()) as server:
         hung = [asyncio.create_task(probe(prober, key, ROUTINE, timedelta(seconds=60))) for key in (first, second)]
         await eventually(lambda: prober.pools()[Pool.ROUTINE].running == 0, within=10)
@@ -226,7 +226,7 @@ async def test_servers_that_begin_to_hang_do_not_hold_up_the_others_of_their_lan
         await asyncio.wait(hung, timeout=20)
 
 
-def _lane(prober: PymysqlProber, pool: Pool) -> tuple[int, int]:
+def _pool_usage(prober: PymysqlProber, pool: Pool) -> tuple[int, int]:
     state = prober.pools()[pool]
     return state.running, state.waiting
 
@@ -236,7 +236,7 @@ async def test_deadline_ends_a_probe_and_gives_its_place_back(prober: PymysqlPro
         result = await probe(prober, key, deadline=timedelta(milliseconds=200))
         assert isinstance(result.outcome, ProbeFailure)
         assert result.outcome.kind is FailureKind.TIMEOUT
-        await eventually(lambda: _lane(prober, Pool.ROUTINE) == (0, 0), within=10)
+        await eventually(lambda: _pool_usage(prober, Pool.ROUTINE) == (0, 0), within=10)
 
 
 async def test_idle_connection_that_ends_is_a_signal_with_its_cause(prober: PymysqlProber, signals: Signals) -> None:

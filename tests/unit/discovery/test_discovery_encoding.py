@@ -19,12 +19,12 @@ from services.discovery.encoding import (
     snapshot_in_parts,
 )
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.convert import instance_from_proto, key_from_proto, renewal_from_proto
+from services.shared.topology.convert import instance_from_proto, key_from_proto, reading_update_from_proto
 from services.shared.topology.follower import TopologyFollower
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
-from services.shared.topology.renewal import renewed
+from services.shared.topology.reading_update import renewed
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.unit.discovery.fleets import REFUSED, at, instance, result, uuid
 
@@ -75,7 +75,7 @@ class Reader:
             self.instances = dict(snapshot.instances)
         for changed in map(instance_from_proto, message.delta.changed_instances):
             self.instances[changed.key] = changed
-        for each in map(renewal_from_proto, message.progress.readings):
+        for each in map(reading_update_from_proto, message.progress.readings):
             self.instances[each.key] = renewed(self.instances[each.key], each)
         for key in map(key_from_proto, message.delta.removed_instances):
             self.instances.pop(key, None)

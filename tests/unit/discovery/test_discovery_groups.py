@@ -164,10 +164,10 @@ def test_who_answers_at_a_guessed_endpoint_must_be_who_was_looked_for(
         reporter = reporting("p", report)
         async with Watched(reporter) as watched:
             watched.prober.answers[key("x")] = found
-            watched.rounds.probe(reporter.key, ProbeDepth.ROUTINE)
+            watched.poller.probe(reporter.key, ProbeDepth.ROUTINE)
             await asyncio.sleep(20)
             assert (key("x") in watched.topology.instances) is taken
-            assert (key("x") in watched.rounds.status().refused) is not taken
+            assert (key("x") in watched.poller.status().refused) is not taken
             asked = sum(1 for one, _, _ in watched.prober.asked if one == key("x"))
             assert taken or asked <= 1  # It is not asked again and again.
 
@@ -178,8 +178,8 @@ def test_server_that_an_operator_asked_for_is_taken_whatever_others_guess() -> N
     async def work() -> None:
         async with Watched(reporting("p", GUESS)) as watched:
             watched.prober.answers[key("x")] = instance("x", server_uuid=uuid("y"))
-            watched.rounds.try_out(key("x"))
-            await watched.rounds.probe(key("x"), ProbeDepth.FULL)
+            watched.poller.try_out(key("x"))
+            await watched.poller.probe(key("x"), ProbeDepth.FULL)
             assert key("x") in watched.topology.instances
 
     run_virtually(work())

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from services.discovery.core.model import ProbeFailure
 from services.discovery.core.schedule import Pool
-from services.discovery.probe import PymysqlProber
+from services.discovery.probe.prober import PymysqlProber
 from services.shared.runtime.clock import SteadyClock
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually

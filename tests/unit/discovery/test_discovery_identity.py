@@ -77,7 +77,7 @@ def test_server_of_another_cluster_does_not_take_part_in_an_outage(claim: str, f
             assert said in x.reading.error
             assert p.other_endpoints == ()
             watched.prober.answers[key("p")] = TIMED_OUT
-            watched.rounds.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
+            watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(15)
             assert not watched.topology.instances[key("p")].reading.last_check_valid
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from services.discovery.idle_watch import IdleWatch
+from services.discovery.probe.idle_watch import IdleWatch
 from tests.support.eventually import eventually
 
 

@@ -11,8 +11,8 @@ import pytest
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import PLACES_ASIDE, Pool
 from services.discovery.core.statements import select_dynamic
-from services.discovery.probe import PymysqlProber
-from services.discovery.session import ServerReading, Session
+from services.discovery.probe.prober import PymysqlProber
+from services.discovery.probe.session import ServerReading, Session
 from services.shared.mysql.connect import MysqlConnection
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost

@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure
-from services.discovery.session import Session
+from services.discovery.probe.session import Session
 from services.discovery.settings import DiscoverySettings
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns

@@ -12,7 +12,7 @@ def pools(size: int = 8) -> ProbePools:
 
 
 @pytest.mark.parametrize("pool", [Pool.BURST, Pool.PRIMARY])
-def test_full_lane_holds_up_no_other(pool: Pool) -> None:
+def test_full_pool_holds_up_no_other(pool: Pool) -> None:
     made = pools()
     for number in range(200):
         made.ask(key(f"hung{number}"), Slot(Pool.SUSPECT, Rank.LEAF))
@@ -20,7 +20,7 @@ def test_full_lane_holds_up_no_other(pool: Pool) -> None:
     assert made.ask(key("p"), Slot(pool, Rank.PRIMARY))
 
 
-def test_last_places_of_a_lane_are_kept_for_the_better_ranks() -> None:
+def test_last_places_of_a_pool_are_kept_for_the_better_ranks() -> None:
     made = pools()
     taken = [made.ask(key(f"r{number}"), Slot(Pool.BURST, Rank.LEAF)) for number in range(200)]
     assert sum(taken) == 6

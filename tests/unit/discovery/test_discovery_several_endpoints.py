@@ -187,12 +187,12 @@ def test_server_is_dead_once_it_answers_at_none_of_its_endpoints() -> None:
         async with Watched(*(replace(each, uptime=None, gtid_read_time=None) for each in FLEET)) as watched:
             assert sorted(each.host for each in watched.topology.instances) == ["p", "r", "s"]
             watched.prober.answers[key("p")] = REFUSED
-            watched.rounds.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
+            watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.05)
             p = watched.topology.instances[key("p")]
             assert (p.reading.last_check_valid, p.problems) == (True, (Problem.MOVED,))
             watched.prober.answers[key("vip")] = REFUSED
-            watched.rounds.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
+            watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.3)
             assert not watched.topology.instances[key("p")].reading.last_check_valid
             await asyncio.sleep(60)
@@ -214,7 +214,7 @@ def test_server_that_says_it_is_the_dead_primary_does_not_keep_it_alive() -> Non
                 assert isinstance(seen, Instance)
                 channel = altered(seen.channels[0], io_state=ThreadState.CONNECTING, io_errno=2003)
                 watched.prober.answers[key(name)] = altered(seen, channels=(channel,))
-            watched.rounds.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
+            watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.3)
             for _ in range(20):
                 assert not watched.topology.instances[key("p")].reading.last_check_valid

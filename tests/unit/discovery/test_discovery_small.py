@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.change import is_renewal, is_urgent
+from services.discovery.core.change import is_reading_update, is_urgent
 from services.discovery.core.feed import Feed, Gathered
 from services.discovery.core.frontier import Forgotten
 from services.discovery.core.history import Chronicle
@@ -16,11 +16,11 @@ from services.discovery.core.model import Delta
 from services.discovery.core.replication_graph import neighbours
 from services.shared.runtime.errors import RevisionCompacted
 from services.shared.topology.channel import BinlogPosition, ThreadState
-from services.shared.topology.convert import renewal_from_proto, renewal_to_proto
+from services.shared.topology.convert import reading_update_from_proto, reading_update_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
-from services.shared.topology.renewal import renewal_of, renewed
+from services.shared.topology.reading_update import reading_update_of, renewed
 from services.shared.topology.snapshot import Cluster
 from tests.unit.discovery.fleets import at, instance, key, uuid
 
@@ -184,7 +184,7 @@ AGAIN = replace(SEEN, reading=replace(SEEN.reading, last_checked_time=at(2), las
     ],
 )
 def test_what_is_only_the_passing_of_time(new: Instance, only_renewed: bool) -> None:
-    assert is_renewal(SEEN, new) is only_renewed
+    assert is_reading_update(SEEN, new) is only_renewed
 
 
 def test_a_renewal_says_all_that_moved() -> None:
@@ -207,8 +207,8 @@ def test_a_renewal_says_all_that_moved() -> None:
             AGAIN.reading, last_attempted_check_time=at(2), latency=timedelta(milliseconds=2), age=timedelta(3)
         ),
     )
-    assert is_renewal(SEEN, moved)
-    assert renewed(SEEN, renewal_from_proto(renewal_to_proto(renewal_of(moved)))) == moved
+    assert is_reading_update(SEEN, moved)
+    assert renewed(SEEN, reading_update_from_proto(reading_update_to_proto(reading_update_of(moved)))) == moved
 
 
 def test_server_that_changes_with_each_probe_does_not_fill_the_history() -> None:

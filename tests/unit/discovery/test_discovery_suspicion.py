@@ -164,7 +164,7 @@ def test_evidence_of_a_burst_is_shown_until_it_is_complete_and_a_while_after() -
         replicas = [instance(name, "p") for name in ("r1", "r2")]
         async with Watched(instance("p"), *replicas) as watched:
             watched.prober.answers[P] = REFUSED
-            watched.rounds.suspect(P, SuspicionCause.CONNECTION_CLOSED)
+            watched.poller.suspect(P, SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.3)
             during = watched.topology.instances[P].suspicion
             assert during is not None

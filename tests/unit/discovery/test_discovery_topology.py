@@ -16,7 +16,7 @@ from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.renewal import renewal_of, renewed
+from services.shared.topology.reading_update import reading_update_of, renewed
 from services.shared.topology.server import Flavor, MariadbGtidState
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
@@ -346,7 +346,9 @@ def test_changes_in_order_make_the_whole(history: list[Instance | tuple[str, Pro
     for number, event in enumerate(history):
         delta = applied(topology, event, number)
         instances.update(delta.changed)
-        instances.update({key: renewed(instances[key], renewal_of(newer)) for key, newer in delta.renewed.items()})
+        instances.update(
+            {key: renewed(instances[key], reading_update_of(newer)) for key, newer in delta.renewed.items()}
+        )
         clusters.update(delta.changed_clusters)
         for gone in delta.removed:
             instances.pop(gone, None)
@@ -421,12 +423,12 @@ def test_reading_that_becomes_outdated_and_recent_again_changes_nothing_else() -
     assert list(topology.clusters.values()) == [cluster], "it says nothing about the servers"
     outdated = topology.instances[key("a")]
     assert outdated.problems == (Problem.LAST_CHECK_INVALID,)
-    assert renewed(before, renewal_of(outdated, moved=True)) == outdated
+    assert renewed(before, reading_update_of(outdated, moved=True)) == outdated
 
     delta = topology.apply(result(instance("a", "p", executed=f"{uuid('p')}:1-5"), at_s=11))
     assert delta.is_quiet
     assert delta.moved == {key("a")}
     assert not delta.changed_clusters
     after = topology.instances[key("a")]
-    assert renewed(outdated, renewal_of(after, moved=True)) == after
+    assert renewed(outdated, reading_update_of(after, moved=True)) == after
     assert altered(after, reading=before.reading) == before

@@ -23,9 +23,9 @@ from services.discovery.core.model import (
 from services.discovery.core.naming import LookupResult
 from services.discovery.core.schedule import LONG_S, NoSlot, Slot
 from services.discovery.core.topology import Topology
+from services.discovery.polling import Poller
 from services.discovery.ports import Clock, QueryRunner, Resolver
 from services.discovery.publisher import Publisher
-from services.discovery.rounds import Rounds
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -175,7 +175,7 @@ def settings_for(*fleet: Instance, **others: Any) -> DiscoverySettings:
 
 
 class Watched:
-    """Rounds over a scripted fleet. `async with` runs them."""
+    """Polling over a scripted fleet. `async with` runs them."""
 
     def __init__(
         self,
@@ -196,7 +196,7 @@ class Watched:
         self._resolver = resolver
         self._names = NameRefresher(clock, self.topology, publishing)
         self._writing = WriteProber(settings, clock, self.topology, publishing)
-        self.rounds = Rounds(
+        self.poller = Poller(
             settings, clock, self.topology, publishing, self.ready, write_probing=self._writing, filters=filters
         )
 
@@ -212,7 +212,7 @@ class Watched:
                 self._writing.start(tasks, self._writes)
             if self._resolver is not None:
                 tasks.create_task(self._names.run(self._resolver))
-            await self.rounds.run(self.prober)
+            await self.poller.run(self.prober)
 
     async def __aexit__(self, *_: object) -> None:
         self._running.cancel()

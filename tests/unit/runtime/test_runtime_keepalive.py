@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from services.consensus.wire.peers import _OPTIONS
+from services.consensus.transport.peers import _OPTIONS
 from services.shared.runtime import grpc_client
 from services.shared.runtime.grpc_client import SERVER_PINGS
 from services.shared.runtime.grpc_server import GrpcServer

@@ -11,11 +11,11 @@ from services.shared.topology.convert import (
     cluster_to_proto,
     instance_from_proto,
     instance_to_proto,
-    renewal_from_proto,
-    renewal_to_proto,
+    reading_update_from_proto,
+    reading_update_to_proto,
 )
 from services.shared.topology.instance import Instance
-from services.shared.topology.renewal import Renewal
+from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.snapshot import Cluster
 from tests.support.random_values import random_value
 
@@ -24,7 +24,7 @@ from tests.support.random_values import random_value
     ("kind", "to_proto", "from_proto"),
     [
         (Instance, instance_to_proto, instance_from_proto),
-        (Renewal, renewal_to_proto, renewal_from_proto),
+        (ReadingUpdate, reading_update_to_proto, reading_update_from_proto),
         (Cluster, cluster_to_proto, cluster_from_proto),
     ],
 )

@@ -66,7 +66,7 @@ class _Waiting:
     suspicion: Suspicion
 
 
-class Bursts:
+class ConfirmationProbes:
     """The running bursts, and the queue of suspicions."""
 
     def __init__(

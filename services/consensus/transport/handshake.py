@@ -111,13 +111,15 @@ class Handshake:
         self._adopt = adopt
         self._peer_names = tuple(peer_names)
 
-    def make(self, to_member_id: int, lane: pb.Hello.Lane.ValueType = pb.Hello.LANE_UNSPECIFIED) -> pb.Hello:
+    def make(
+        self, to_member_id: int, stream_kind: pb.Hello.StreamKind.ValueType = pb.Hello.STREAM_KIND_UNSPECIFIED
+    ) -> pb.Hello:
         made = pb.Hello(
             protocol_min=PROTOCOL,
             protocol_max=PROTOCOL,
             group_id=self.group_id,
             to_member_id=to_member_id,
-            lane=lane,
+            stream_kind=stream_kind,
             configuration_index=self._view().newest_index,
         )
         made.MergeFrom(self._myself)

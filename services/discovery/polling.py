@@ -18,9 +18,10 @@ from datetime import timedelta
 from typing import Final
 
 from services.discovery.background_tasks import Classifier, WriteProber, guarded
-from services.discovery.bursts import Bursts
+from services.discovery.confirmation_probes import ConfirmationProbes
 from services.discovery.core.change import is_urgent
 from services.discovery.core.endpoints import is_from
+from services.discovery.core.freshness import unseen_since
 from services.discovery.core.frontier import Frontier, IgnoreFilters
 from services.discovery.core.identity import why_foreign
 from services.discovery.core.model import (
@@ -30,7 +31,6 @@ from services.discovery.core.model import (
     ProbeResult,
     Status,
 )
-from services.discovery.core.reading import unseen_since
 from services.discovery.core.result_merger import ResultMerger
 from services.discovery.core.schedule import (
     DEAD_POLL_FIRST_NS,
@@ -68,7 +68,7 @@ EXPIRE_S: Final = 1.0
 """Interval between checks for outdated readings."""
 
 
-class Rounds:
+class Poller:
     """Keeps a topology up to date. Run `run` in a task."""
 
     def __init__(
@@ -102,7 +102,9 @@ class Rounds:
         dead_ns = int(settings.dead_poll_max.total_seconds() * _NS)
         primary_ns = int(settings.primary_poll.total_seconds() * _NS)
         self._schedule = Schedule(Pace(poll_ns, primary_ns, settings.poll_jitter, dead_ns))
-        self._bursts = Bursts(settings, clock, topology, self._probe_for_burst, self.is_followed, self._note_suspicion)
+        self._bursts = ConfirmationProbes(
+            settings, clock, topology, self._probe_for_burst, self.is_followed, self._note_suspicion
+        )
         self._probe_calls = ProbeCalls(settings, clock, self._note_long, self._note_slow, self._note_hanging)
         self._running: dict[InstanceKey, asyncio.Task[ProbeResult | None]] = {}
         self._routine: set[InstanceKey] = set()  # Those that count towards `MOST_ROUTINE`.
@@ -323,8 +325,8 @@ class Rounds:
         except NoSlot as error:
             if key not in self._without_place:
                 self._without_place.add(key)
-                fields = {"instance": str(key), "lane": slot.pool.name, "error": str(error)}
-                log.warning("discovery.lane_full", extra=fields)
+                fields = {"instance": str(key), "pool": slot.pool.name, "error": str(error)}
+                log.warning("discovery.pool_full", extra=fields)
             if self.is_followed(key):
                 self._schedule.at(key, self._clock.boottime_ns() + DEAD_POLL_FIRST_NS)
                 self._wake_in_time()

@@ -20,10 +20,10 @@ from typing import Final
 
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.schedule import LONG_S, LONGEST_WAIT_S, PLACES_ASIDE, NoSlot, Pool, ProbePools, Slot
-from services.discovery.idle_watch import IdleWatch
 from services.discovery.ports import Clock
-from services.discovery.probe_threads import ProbeThreads
-from services.discovery.session import ServerReading, Session
+from services.discovery.probe.idle_watch import IdleWatch
+from services.discovery.probe.session import ServerReading, Session
+from services.discovery.probe.threads import ProbeThreads
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns
 from services.shared.topology.key import InstanceKey
@@ -211,7 +211,7 @@ class PymysqlProber:
         on_long()
         if self._reading.get(running.session.key) is running:
             key = running.session.key
-            # Only probes that occupy a thread count outside the lanes.
+            # Only probes that occupy a thread count outside the pools.
             self._admit(self._pools.set_aside(key) if running.in_thread else self._pools.leave(key))
         running.timer = self._loop.call_later(deadline_s - first_s, self._give_up, running, deadline_s)
 

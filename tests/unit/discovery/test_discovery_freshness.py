@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
+from services.discovery.core.freshness import after_failure, after_success, is_recent, is_valid, while_hanging
 from services.discovery.core.model import Limits, ProbeFailure
-from services.discovery.core.reading import after_failure, after_success, is_recent, is_valid, while_hanging
 from services.shared.topology.reading import FailureKind, Reading
 from tests.unit.discovery.fleets import REFUSED, at
 

@@ -15,8 +15,8 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.core.raft.messages import AppendAck, Heartbeat, HeartbeatAck
-from services.consensus.wire.convert_raft import StreamMessage, frame_of
-from services.consensus.wire.handshake import PeerRefused
+from services.consensus.transport.convert_raft import StreamMessage, frame_of
+from services.consensus.transport.handshake import PeerRefused
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.status import RemoteError, parse_error
 

@@ -1,4 +1,4 @@
-"""`python -m services.discovery.probe_worker`: probes servers for the process that started it, over a socket.
+"""`python -m services.discovery.probe.worker`: probes servers for the process that started it, over a socket.
 
 The socket is the standard input; the process ends when it is closed. Settings and the password come from the same
 environment and files as those of discovery.
@@ -20,10 +20,8 @@ import msgspec
 
 from services.discovery.core.model import ProbeFailure
 from services.discovery.core.schedule import NoSlot
-from services.discovery.probe import PymysqlProber
-from services.discovery.probe_calls import not_understood
-from services.discovery.settings import DiscoverySettings
-from services.discovery.worker_messages import (
+from services.discovery.probe.prober import PymysqlProber
+from services.discovery.probe.worker_messages import (
     ALIVE_S,
     Alive,
     Forget,
@@ -39,6 +37,8 @@ from services.discovery.worker_messages import (
     Signal,
     encode,
 )
+from services.discovery.probe_calls import not_understood
+from services.discovery.settings import DiscoverySettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.process import keep_loop_prompt
 from services.shared.runtime.settings import start_service

@@ -19,17 +19,17 @@ from services.consensus.core.raft.outputs import Outgoing
 from services.consensus.member_loop import MemberLoop
 from services.consensus.pending import NotLeading
 from services.consensus.settings import ConsensusSettings
-from services.consensus.wire.convert_raft import (
+from services.consensus.transport.convert_raft import (
     MalformedFrame,
     message_of,
     timeout_now_from_proto,
     vote_request_from_proto,
     vote_response_to_proto,
 )
-from services.consensus.wire.forward import Forwarder, ForwardHandler, MethodTable
-from services.consensus.wire.handshake import Handshake, KnownGroup, PeerRefused
-from services.consensus.wire.peers import MAX_FRAME_BYTES, PeerAddress, PeerEvents, Peers, open_peer_channel
-from services.consensus.wire.snapshot_transfer import Route, SnapshotReceiver, SnapshotTransfers
+from services.consensus.transport.forward import Forwarder, ForwardHandler, MethodTable
+from services.consensus.transport.handshake import Handshake, KnownGroup, PeerRefused
+from services.consensus.transport.peers import MAX_FRAME_BYTES, PeerAddress, PeerEvents, Peers, open_peer_channel
+from services.consensus.transport.snapshot_transfer import Route, SnapshotReceiver, SnapshotTransfers
 from services.shared.runtime.errors import DependencyUnavailable, NoLeader
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.identification import certified_names
@@ -118,7 +118,7 @@ class RaftServicer(pb_grpc.RaftServiceServicer):
         if first is None:
             return
         caller = self._handshake.check(first.hello, certified_names(context))
-        yield pb.AppendResponse(hello=self._handshake.make(caller.member_id, first.hello.lane))
+        yield pb.AppendResponse(hello=self._handshake.make(caller.member_id, first.hello.stream_kind))
         self._heard(caller)
         async for frame in request_iterator:
             try:

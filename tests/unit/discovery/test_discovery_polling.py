@@ -1,4 +1,4 @@
-"""Rounds and bursts in virtual time, over a prober that responds from values."""
+"""Polling and bursts in virtual time, over a prober that responds from values."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from services.discovery.core.model import Answers, Delta, DirectoryEntry, Limits, ProbeDepth, ProbeResult
 from services.discovery.core.schedule import LONG_S, Pool, Rank, Slot
 from services.discovery.core.topology import Topology
-from services.discovery.rounds import MOST_ROUTINE
+from services.discovery.polling import MOST_ROUTINE
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
@@ -35,7 +35,7 @@ def test_primarys_burst_takes_the_room_of_a_leafs_and_the_leafs_comes_later() ->
         async with Watched(*fleet, settings=settings) as watched:
             for name in ("r1", "r2", "p"):
                 del watched.prober.answers[key(name)]
-                watched.rounds.suspect(key(name), SuspicionCause.FAILED)
+                watched.poller.suspect(key(name), SuspicionCause.FAILED)
             await asyncio.sleep(0.05)
             assert watched.burst_upon("r2"), "the primary's burst, and only it, is upon all replicas"
             watched.prober.answers[key("p")] = fleet[0]
@@ -55,11 +55,11 @@ def test_replica_that_moved_since_its_last_turn_is_found_as_soon_as_its_new_sour
         async with Watched(*fleet) as watched:
             watched.prober.answers[key("r")] = instance("r", "p")
             del watched.prober.answers[key("p")]
-            watched.rounds.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
+            watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.01)
             assert [each.key for each in watched.topology.replicas(key("p"))] == [key("i"), key("r")]
             for _ in range(5):  # A server that hangs up on us again and again does not have the others read each time.
-                watched.rounds.suspect(key("i"), SuspicionCause.CONNECTION_CLOSED)
+                watched.poller.suspect(key("i"), SuspicionCause.CONNECTION_CLOSED)
                 await asyncio.sleep(0.05)
             assert sum(one == key("r") for one, _, _ in watched.prober.asked) == 1
 
@@ -71,7 +71,7 @@ def test_mariadb_replicas_are_read_as_soon_as_their_source_takes_long() -> None:
         fleet = (instance("p", flavor=Flavor.MARIADB), instance("r", "p", flavor=Flavor.MARIADB))
         async with Watched(*fleet) as watched:
             del watched.prober.answers[key("p")]
-            watched.rounds.probe_soon([key("p")])
+            watched.poller.probe_soon([key("p")])
             before = len(watched.prober.asked)
             await asyncio.sleep(0.2)  # A probe is slow, and makes its server suspect, after 0.5 s.
             assert key("r") in [one for one, _, _ in watched.prober.asked[before:]]
@@ -85,11 +85,11 @@ def test_watch_that_ends_in_the_midst_of_bursts_ends_cleanly_and_follows_no_susp
         async with Watched(*fleet) as watched:
             del watched.prober.answers[key("r1")]
             for name in ("p", "r1"):
-                watched.rounds.suspect(key(name), SuspicionCause.FAILED)
+                watched.poller.suspect(key(name), SuspicionCause.FAILED)
             await asyncio.sleep(0.02)
-            assert watched.rounds.status().bursts
-        assert watched.rounds.status().bursts == ()
-        watched.rounds.suspect(key("r2"), SuspicionCause.CONNECTION_CLOSED)  # Its connection ends as all others do.
+            assert watched.poller.status().bursts
+        assert watched.poller.status().bursts == ()
+        watched.poller.suspect(key("r2"), SuspicionCause.CONNECTION_CLOSED)  # Its connection ends as all others do.
         await asyncio.sleep(1)
 
     run_virtually(scenario())
@@ -102,7 +102,7 @@ def test_suspicion_beyond_the_limit_is_followed_when_there_is_room() -> None:
         settings = settings_for(*fleet, burst_limit=1)
         async with Watched(*fleet, settings=settings) as watched:
             for name in names:
-                watched.rounds.suspect(key(name), SuspicionCause.FAILED)
+                watched.poller.suspect(key(name), SuspicionCause.FAILED)
             await asyncio.sleep(0.5)
             assert all(watched.burst_upon(name) for name in names)
 
@@ -113,7 +113,7 @@ def test_waiting_for_a_place_is_neither_slow_nor_hanging() -> None:
     async def scenario() -> None:
         async with Watched(instance("p")) as watched:
             watched.prober.queue_s[key("p")] = 1.4
-            watched.rounds.probe_soon([key("p")])
+            watched.poller.probe_soon([key("p")])
             await asyncio.sleep(1.2)
             reading = watched.topology.instances[key("p")].reading
             assert reading.last_attempted_check_time == reading.last_seen_time
@@ -129,7 +129,7 @@ def test_probe_without_a_place_tells_nothing_and_is_made_again(caplog: pytest.Lo
             await asyncio.sleep(3.5)
             assert watched.topology.instances[key("p")] == before
             assert len(watched.prober.asked) >= 3
-            assert caplog.messages.count("discovery.lane_full") == 1  # Not once a second, for each of a thousand.
+            assert caplog.messages.count("discovery.pool_full") == 1  # Not once a second, for each of a thousand.
             watched.prober.no_place.clear()
             await asyncio.sleep(1.5)
             assert watched.topology.instances[key("p")].reading != before.reading
@@ -147,7 +147,7 @@ def test_reading_that_is_too_old_is_not_valid_and_still_no_failure() -> None:
             for name in ("p", "r"):
                 reading = watched.topology.instances[key(name)].reading
                 assert (reading.last_check_valid, reading.outdated, reading.has_failed) == (False, True, False)
-            assert not watched.rounds.status().bursts, "nothing says that a server fails"
+            assert not watched.poller.status().bursts, "nothing says that a server fails"
             cluster = watched.topology.clusters[watched.topology.instances[key("p")].cluster_id]
             assert cluster.primary == key("p")
 
@@ -168,7 +168,7 @@ def test_node_that_is_behind_probes_healthy_replicas_less_often_until_it_keeps_u
         async with Watched(instance("p"), *replicas) as watched:
             watched.prober.queue_s = dict.fromkeys((one.key for one in replicas), 0.8)
             await asyncio.sleep(120)
-            assert watched.rounds.status().poll > timedelta(seconds=12)
+            assert watched.poller.status().poll > timedelta(seconds=12)
             assert all(one.reading.last_check_valid for one in watched.topology.instances.values())
             watched.prober.asked.clear()
             await asyncio.sleep(10)
@@ -177,7 +177,7 @@ def test_node_that_is_behind_probes_healthy_replicas_less_often_until_it_keeps_u
             assert asked.count(False) < 60, "at the usual poll there would be twice as many"
             watched.prober.queue_s.clear()
             await asyncio.sleep(180)
-            assert watched.rounds.status().poll == timedelta(seconds=5)
+            assert watched.poller.status().poll == timedelta(seconds=5)
 
     run_virtually(scenario())
 
@@ -216,7 +216,7 @@ def test_answer_that_came_while_the_event_loop_was_late_makes_no_server_suspect(
     async def scenario() -> None:
         async with Watched(instance("p"), instance("r", "p")) as watched:
             watched.prober.__class__ = _Unhurried
-            watched.rounds.probe_soon([key("p")])
+            watched.poller.probe_soon([key("p")])
             await asyncio.sleep(0.3)
             loop = asyncio.get_running_loop()
             assert isinstance(loop, VirtualLoop)
@@ -243,7 +243,7 @@ def test_result_that_cannot_be_taken_ends_the_first_round_with_a_reason() -> Non
             reading = watched.topology.instances[key("r")].reading
             assert not reading.last_check_valid
             assert "odd" in reading.error
-            assert watched.rounds.failures[key("r")].kind is FailureKind.NOT_UNDERSTOOD
+            assert watched.poller.failures[key("r")].kind is FailureKind.NOT_UNDERSTOOD
 
     run_virtually(scenario())
 
@@ -252,7 +252,7 @@ def test_prober_that_breaks_does_not_end_the_watch() -> None:
     async def scenario() -> None:
         async with Watched(instance("p"), instance("r", "p")) as watched:
             watched.prober.broken.add(key("r"))
-            await watched.rounds.probe_again(key("r"))
+            await watched.poller.probe_again(key("r"))
             assert "RuntimeError" in watched.topology.instances[key("r")].reading.error
             await asyncio.sleep(1.5)
             assert key("p") in {one for one, _, _ in watched.prober.asked}
@@ -298,10 +298,10 @@ def test_published_primary_that_only_other_nodes_know_is_followed_until_it_is_fo
             await asyncio.sleep(20)
             assert set(watched.topology.instances) == {key("mine"), key("p"), key("r1")}
             assert watched.topology.instances[key("r1")].cluster_id == "cluster of p"
-            assert key("dead") in watched.rounds.status().trying
-            assert uuid("gone") in watched.rounds.status().refused[key("why_not_in_topology")]
+            assert key("dead") in watched.poller.status().trying
+            assert uuid("gone") in watched.poller.status().refused[key("why_not_in_topology")]
             for name in ("p", "r1"):
-                watched.rounds.forget(key(name))
+                watched.poller.forget(key(name))
             await asyncio.sleep(60)
             assert set(watched.topology.instances) == {key("mine")}
 
@@ -313,7 +313,7 @@ def test_server_that_is_forgotten_while_its_probe_waits_is_not_connected_to_for_
         async with Watched(instance("p"), instance("r1", "p")) as watched:
             watched.prober.queue_s[key("r1")] = 2
             await asyncio.sleep(6)
-            watched.rounds.forget(key("r1"))
+            watched.poller.forget(key("r1"))
             await asyncio.sleep(3)
             assert watched.prober.connected == {key("p")}
 
@@ -345,7 +345,7 @@ def test_bursts_upon_many_clusters_share_their_pace() -> None:
         async with Watched(*map(instance, primaries), *replicas) as watched:
             for name in primaries:
                 del watched.prober.answers[key(name)]
-                watched.rounds.suspect(key(name), SuspicionCause.CONNECTION_CLOSED)
+                watched.poller.suspect(key(name), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(1)
             assert len(watched.prober.asked) < 1500, "at the pace of a single burst: 2,440"
 

@@ -21,7 +21,7 @@ from typing import Final
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeResult
 from services.discovery.core.schedule import NoSlot, Slot
 from services.discovery.ports import Clock, Prober
-from services.discovery.worker_messages import (
+from services.discovery.probe.worker_messages import (
     Alive,
     Forget,
     Hurry,
@@ -74,7 +74,7 @@ class _Worker:
         self._link: Link[Order, Report] | None = None
         self._heard_ns = 0
         self._paused_ns = 0  # Boot time at the end of its last pause.
-        self.lanes: Sequence[PoolState] = ()
+        self.pools: Sequence[PoolState] = ()
         self.ready = False
 
     async def run(self) -> None:
@@ -89,7 +89,7 @@ class _Worker:
     async def _run_once(self) -> None:
         ours, theirs = socket.socketpair()
         with theirs:
-            command = (sys.executable, "-m", "services.discovery.probe_worker")
+            command = (sys.executable, "-m", "services.discovery.probe.worker")
             process = await asyncio.create_subprocess_exec(*command, stdin=theirs.fileno())
         ended = asyncio.Event()
         link: Link[Order, Report] = Link(Report, self._take, ended.set)  # type: ignore[arg-type]
@@ -115,7 +115,7 @@ class _Worker:
                     await ended.wait()
 
     def _end(self) -> None:
-        self.ready, self._link, self.lanes = False, None, ()
+        self.ready, self._link, self.pools = False, None, ()
         running, self._running = self._running, {}
         for outcome, _ in running.values():
             if not outcome.done():
@@ -132,7 +132,7 @@ class _Worker:
                 if outcome is not None and not outcome.done():
                     outcome.set_result(report)
             case Alive():
-                self.ready, self.lanes = True, report.lanes
+                self.ready, self.pools = True, report.pools
             case Long():
                 if report.number in self._running:
                     self._running[report.number][1]()
@@ -251,8 +251,8 @@ class WorkerProber:
 
     def pools(self) -> Sequence[PoolState]:
         """Return the state of each pool, summed over all processes."""
-        states = (self._local.pools(), *(worker.lanes for worker in self._workers))
-        return [_together([each for each in lane if each is not None]) for lane in zip_longest(*states)]
+        states = (self._local.pools(), *(worker.pools for worker in self._workers))
+        return [_together([each for each in pool if each is not None]) for pool in zip_longest(*states)]
 
     def forget(self, key: InstanceKey) -> None:
         """Close the connection to a server."""
@@ -283,11 +283,11 @@ async def _end_process(process: asyncio.subprocess.Process) -> None:
         await process.wait()
 
 
-def _together(lanes: Sequence[PoolState]) -> PoolState:
+def _together(pools: Sequence[PoolState]) -> PoolState:
     return PoolState(
-        lanes[0].name,
-        sum(each.places for each in lanes),
-        sum(each.running for each in lanes),
-        sum(each.waiting for each in lanes),
-        max((each.longest_wait for each in lanes if each.longest_wait is not None), default=None),
+        pools[0].name,
+        sum(each.places for each in pools),
+        sum(each.running for each in pools),
+        sum(each.waiting for each in pools),
+        max((each.longest_wait for each in pools if each.longest_wait is not None), default=None),
     )

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.grey import LatencyTrend, after_write, grey_problems, grey_state, write_state
+from services.discovery.core.grey_failures import LatencyTrend, after_write, grey_problems, grey_state, write_state
 from services.discovery.core.model import DirectoryEntry, ProbeFailure
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance, Problem

@@ -92,7 +92,7 @@ class Signal(_Message, frozen=True, tag=4):
 class Alive(_Message, frozen=True, tag=5):
     """The state of the pools; sent every `ALIVE_S`."""
 
-    lanes: tuple[PoolState, ...]
+    pools: tuple[PoolState, ...]
 
 
 Order = Probe | Hurry | Forget | SetClock

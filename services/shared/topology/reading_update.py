@@ -13,7 +13,7 @@ from services.shared.topology.server import MariadbGtidState
 from services.shared.topology.value import Value, altered
 
 
-class ChannelRenewal(Value, frozen=True):
+class ChannelUpdate(Value, frozen=True):
     """Time-dependent values of a channel; the fields are those of `ReplicationChannel`."""
 
     last_heartbeat_time: datetime | None = None
@@ -44,7 +44,7 @@ class Positions(Value, frozen=True):
     channels: tuple[ChannelPositions, ...] = ()
 
 
-class Renewal(Value, frozen=True):
+class ReadingUpdate(Value, frozen=True):
     """A newer successful reading of an instance; the fields are those of `Instance` and its parts.
 
     Attributes:
@@ -60,7 +60,7 @@ class Renewal(Value, frozen=True):
     gtid_read_time: datetime | None = None
     binlog_position_time: datetime | None = None
     semi_sync_read_time: datetime | None = None
-    channels: tuple[ChannelRenewal, ...] = ()
+    channels: tuple[ChannelUpdate, ...] = ()
     positions: Positions | None = None
     outdated: bool = False
 
@@ -71,32 +71,32 @@ def with_age(instance: Instance, *, outdated: bool) -> Instance:
     return altered(instance, reading=reading, problems=(Problem.LAST_CHECK_INVALID,) if outdated else ())
 
 
-def renewed(instance: Instance, renewal: Renewal) -> Instance:
+def renewed(instance: Instance, update: ReadingUpdate) -> Instance:
     """Return an instance with the values of a newer reading."""
-    if instance.reading.outdated is not renewal.outdated:
-        instance = with_age(instance, outdated=renewal.outdated)
-    seen = renewal.last_seen_time
+    if instance.reading.outdated is not update.outdated:
+        instance = with_age(instance, outdated=update.outdated)
+    seen = update.last_seen_time
     reading = altered(
         instance.reading,
         last_attempted_check_time=seen,
         last_checked_time=seen,
         last_seen_time=seen,
-        age=renewal.age,
-        latency=renewal.latency,
+        age=update.age,
+        latency=update.latency,
     )
     channels = instance.channels
-    if len(channels) == len(renewal.channels):
-        channels = tuple(_heard(*pair) for pair in zip(channels, renewal.channels, strict=True))
+    if len(channels) == len(update.channels):
+        channels = tuple(_heard(*pair) for pair in zip(channels, update.channels, strict=True))
     newer = altered(
         instance,
         reading=reading,
-        uptime=renewal.uptime,
-        gtid_read_time=renewal.gtid_read_time,
-        binlog_position_time=renewal.binlog_position_time,
-        semi_sync=altered(instance.semi_sync, read_time=renewal.semi_sync_read_time),
+        uptime=update.uptime,
+        gtid_read_time=update.gtid_read_time,
+        binlog_position_time=update.binlog_position_time,
+        semi_sync=altered(instance.semi_sync, read_time=update.semi_sync_read_time),
         channels=channels,
     )
-    return newer if renewal.positions is None else _moved(newer, renewal.positions, renewal.positions.channels)
+    return newer if update.positions is None else _moved(newer, update.positions, update.positions.channels)
 
 
 def _moved(
@@ -127,13 +127,13 @@ def _moved(
     )
 
 
-def _heard(channel: ReplicationChannel, renewal: ChannelRenewal | ReplicationChannel) -> ReplicationChannel:
+def _heard(channel: ReplicationChannel, update: ChannelUpdate | ReplicationChannel) -> ReplicationChannel:
     return altered(
         channel,
-        last_heartbeat_time=renewal.last_heartbeat_time,
-        heartbeat_age=renewal.heartbeat_age,
-        received_heartbeat_count=renewal.received_heartbeat_count,
-        applied_age=renewal.applied_age,
+        last_heartbeat_time=update.last_heartbeat_time,
+        heartbeat_age=update.heartbeat_age,
+        received_heartbeat_count=update.received_heartbeat_count,
+        applied_age=update.applied_age,
     )
 
 
@@ -180,10 +180,10 @@ def with_positions_of(known: Instance, newer: Instance) -> Instance:
     return _moved(known, newer, newer.channels)
 
 
-def renewal_of(instance: Instance, *, moved: bool = False) -> Renewal:
+def reading_update_of(instance: Instance, *, moved: bool = False) -> ReadingUpdate:
     """Return the time-dependent values of an instance whose last probe succeeded; `moved`: also its positions."""
     assert instance.reading.last_seen_time is not None
-    return Renewal(
+    return ReadingUpdate(
         key=instance.key,
         last_seen_time=instance.reading.last_seen_time,
         age=instance.reading.age,
@@ -193,7 +193,7 @@ def renewal_of(instance: Instance, *, moved: bool = False) -> Renewal:
         binlog_position_time=instance.binlog_position_time,
         semi_sync_read_time=instance.semi_sync.read_time,
         channels=tuple(
-            ChannelRenewal(
+            ChannelUpdate(
                 channel.last_heartbeat_time,
                 channel.heartbeat_age,
                 channel.received_heartbeat_count,

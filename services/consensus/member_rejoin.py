@@ -36,7 +36,7 @@ from services.consensus.core.raft.model import (
     configuration_of,
 )
 from services.consensus.member_loop import MemberLoop
-from services.consensus.wire.peers import open_peer_channel
+from services.consensus.transport.peers import open_peer_channel
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.settings import ServiceSettings

@@ -18,7 +18,7 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.core.errors import OutcomeUnknown
-from services.consensus.wire.snapshot_transfer import Route
+from services.consensus.transport.snapshot_transfer import Route
 from services.shared.runtime.callers import Caller, current_caller, set_caller
 from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
 from services.shared.runtime.forwarding import NEVER, Forwarded

@@ -21,7 +21,7 @@ from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.core.raft.model import LogMark
 from services.consensus.core.state.snapshot import SnapshotRefused
-from services.consensus.wire.handshake import PeerRefused
+from services.consensus.transport.handshake import PeerRefused
 from services.shared.runtime.grpc_client import end_if_cancelled
 
 log = logging.getLogger(__name__)

@@ -31,13 +31,13 @@ from services.consensus.core.raft.messages import (
 from services.consensus.core.raft.model import NO_MEMBERS, Configuration
 from services.consensus.core.raft.outputs import Outgoing
 from services.consensus.core.raft.status import Unreached
-from services.consensus.wire.convert_raft import (
+from services.consensus.transport.convert_raft import (
     timeout_now_to_proto,
     vote_request_to_proto,
     vote_response_from_proto,
 )
-from services.consensus.wire.handshake import Handshake
-from services.consensus.wire.peer_stream import PeerStream, StreamCallbacks
+from services.consensus.transport.handshake import Handshake
+from services.consensus.transport.peer_stream import PeerStream, StreamCallbacks
 from services.shared.runtime.grpc_client import client_pings, open_channel
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError
@@ -93,7 +93,7 @@ class PeerLink:
         self._refusal = Unreached()
         self._calls: set[asyncio.Task[None]] = set()
 
-        def lane(kind: pb.Hello.Lane.ValueType) -> PeerStream:
+        def stream(kind: pb.Hello.StreamKind.ValueType) -> PeerStream:
             told = StreamCallbacks(
                 hello=lambda: handshake.make(member_id, kind),
                 authenticated=lambda hello: handshake.check_answer(hello, member_id),
@@ -102,8 +102,8 @@ class PeerLink:
             )
             return PeerStream(lambda: peers.open_channel(address), told)
 
-        self.control = lane(pb.Hello.LANE_CONTROL)
-        self.data = lane(pb.Hello.LANE_DATA)
+        self.control = stream(pb.Hello.STREAM_KIND_CONTROL)
+        self.data = stream(pb.Hello.STREAM_KIND_DATA)
 
     @property
     def reached(self) -> bool:

@@ -1,0 +1,1 @@
+"""Reads database servers: connections, threads and worker processes."""
