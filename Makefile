@@ -92,7 +92,7 @@ test: setup lab stores ## Run the tests (TESTS=path for a part, JOBS=2 side by s
 	@TMPDIR=$(SCRATCH) $(PYTEST) $(TESTS) || { \
 	  echo "==> the tests that failed, once more without others beside them"; \
 	  TMPDIR=$(SCRATCH) $(BIN)/pytest --last-failed --last-failed-no-failures none --maxfail 10 $(TESTS) \
-	  && echo "==> passed alone. Each failure above is a race or a time limit that a busy machine exceeds: mend it"; }
+	  && echo "==> passed alone. Each failure above is a race or a time limit that a busy machine exceeds: fix it"; }
 
 test-versions: setup lab stores ## Run the tests on real servers on each version: make test-versions [VERSIONS="mysql-8.0 mariadb-11.8"] [TESTS=path]
 	@failed=; for each in $(VERSIONS); do \

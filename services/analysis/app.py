@@ -252,7 +252,7 @@ class AnalysisApp:
 
     def _publish(self, changes: FindingChanges | None) -> None:
         self._changed.set()  # The next tick may be due earlier than before.
-        verdicts = self._analyst.verdicts.untold(self._clock())
+        verdicts = self._analyst.verdicts.take_changes(self._clock())
         if verdicts is not None:
             self._verdict_watchers.publish(verdicts)
         if changes is None:
@@ -274,8 +274,10 @@ class AnalysisApp:
     def count_alarms(self) -> Mapping[tuple[str, str], int]:
         """Return the number of alarms by severity and kind, without pending findings and instances in downtime."""
         now = self._clock()
-        alarms = (each for each in self._analyst.reported() if not is_pending(each, now) and not each.downtimed)
-        return Counter((severity_of(each).name.lower(), each.kind.name.lower()) for each in alarms)
+        alarms = (
+            finding for finding in self._analyst.reported() if not is_pending(finding, now) and not finding.downtimed
+        )
+        return Counter((severity_of(alarm).name.lower(), alarm.kind.name.lower()) for alarm in alarms)
 
     def now(self) -> datetime:
         return self._clock()
@@ -304,8 +306,8 @@ class AnalysisApp:
         """
         self._require_synced()
         chosen = (self._cluster_id(cluster),) if cluster else None
-        found = [each for each in self._analyst.reported(chosen) if is_listed(each, least)]
-        return page_of(found, place_of, page_size, page_token)
+        findings = [finding for finding in self._analyst.reported(chosen) if is_listed(finding, least)]
+        return page_of(findings, place_of, page_size, page_token)
 
     def lost_centers(self, found_at: Iterable[InstanceKey]) -> tuple[Collection[LostCenter], Mapping[InstanceKey, str]]:
         """Return the lost data centres, and for each instance the one that explains its finding."""

@@ -106,7 +106,7 @@ def ended_in(records: Iterable[consensus_pb2.RecoveryRecord]) -> Iterator[EndedR
             recovery = recovery_pb2.Recovery.FromString(record.data)
         except DecodeError:
             continue  # Recovery reads the journal itself, so analysis may skip it.
-        lost, harmless = _left_behind(recovery)
+        lost, harmless = _lost_gtids(recovery)
         yield EndedRecovery(
             record.recovery_id,
             record.cluster_id,
@@ -129,12 +129,12 @@ def _consequences(recovery: recovery_pb2.Recovery) -> Consequences:
     return _CONSEQUENCES.get(recovery.kind, Consequences.OTHER)
 
 
-def _left_behind(recovery: recovery_pb2.Recovery) -> tuple[str, str]:
+def _lost_gtids(recovery: recovery_pb2.Recovery) -> tuple[str, str]:
     """Return the lost transactions that clients may rely on, and those that were never confirmed to a client."""
     extra = recovery.extra
-    told = ",".join(filter(None, (extra.possibly_acknowledged, extra.unknown)))
-    if told or extra.never_acknowledged:
-        return told, extra.never_acknowledged
+    acknowledged = ",".join(filter(None, (extra.possibly_acknowledged, extra.unknown)))
+    if acknowledged or extra.never_acknowledged:
+        return acknowledged, extra.never_acknowledged
     lost = recovery.loss.gtid_set if recovery.loss.state != recovery_pb2.Loss.STATE_PROVEN_NONE else ""
     return lost, ""
 

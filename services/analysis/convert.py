@@ -74,7 +74,7 @@ def event_from_proto(message: discovery_pb2.WatchTopologyResponse) -> TopologyEv
             known = message.progress.HasField("staleness")
             return TopologyProgress(
                 duration_from_proto(message.progress.staleness) if known else None,
-                tuple(reading_update_from_proto(each) for each in message.progress.readings),
+                tuple(reading_update_from_proto(update) for update in message.progress.readings),
             )
         case _:
             return None
@@ -117,11 +117,11 @@ def warning_to_proto(warning: StructureWarning) -> pb.StructureWarning.ValueType
     return pb.StructureWarning.Value(f"STRUCTURE_WARNING_{warning.name}")
 
 
-def reported_to_proto(each: Reported, now: datetime) -> pb.Finding:
+def reported_to_proto(reported: Reported, now: datetime) -> pb.Finding:
     """Return a finding or notice as a message; `now` determines whether it is already an alarm."""
-    message = finding_to_proto(each) if isinstance(each, Finding) else _notice_to_proto(each)
-    message.severity = _severity_to_proto(severity_of(each))
-    message.pending = is_pending(each, now)
+    message = finding_to_proto(reported) if isinstance(reported, Finding) else _notice_to_proto(reported)
+    message.severity = _severity_to_proto(severity_of(reported))
+    message.pending = is_pending(reported, now)
     return message
 
 
@@ -162,10 +162,10 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         skippable=finding.skippable,
         graced=finding.graced,
         sources=[_endpoint(key) for key in finding.sources],
-        emergencies=[_emergency_to_proto(each) for each in finding.kind.consequence.emergency],
+        emergencies=[_emergency_to_proto(action) for action in finding.kind.consequence.emergency],
         recovery=_recovery_to_proto(finding.kind.consequence.recovery),
         registered=finding.kind.consequence.registered,
-        observers=[_observer_to_proto(each) for each in finding.observation.observers],
+        observers=[_observer_to_proto(observer) for observer in finding.observation.observers],
         observers_waiting=finding.observation.waiting,
         recent_change_count=finding.recent_changes,
         way_out=way_out(finding.kind),
@@ -187,25 +187,27 @@ def verdicts_to_proto(
     node: str, changes: VerdictChanges | None, staleness: timedelta | None
 ) -> pb.WatchVerdictsResponse:
     """Return verdicts as a message; None becomes a keep-alive message."""
-    told = changes or VerdictChanges()
+    delta = changes or VerdictChanges()
     return pb.WatchVerdictsResponse(
         node=node,
-        changed=[_verdict_to_proto(each) for each in told.changed],
-        ended=[_endpoint(key) for key in told.ended],
+        changed=[_verdict_to_proto(verdict) for verdict in delta.changed],
+        ended=[_endpoint(key) for key in delta.ended],
         staleness=duration_to_proto(staleness),
     )
 
 
 def peer_message_from_proto(message: pb.WatchVerdictsResponse) -> PeerMessage:
     """Return the verdicts in a message from another node; unknown kinds are left out."""
-    known = [(each, _kind_from_proto(each.kind)) for each in message.changed]
-    told = (
-        PeerVerdict(key_from_proto(each.instance), kind, duration_from_proto(each.held)) for each, kind in known if kind
+    known = [(verdict, _kind_from_proto(verdict.kind)) for verdict in message.changed]
+    verdicts = (
+        PeerVerdict(key_from_proto(verdict.instance), kind, duration_from_proto(verdict.held))
+        for verdict, kind in known
+        if kind
     )
-    unknown = (key_from_proto(each.instance) for each, kind in known if kind is None)
-    ended = (*(key_from_proto(each) for each in message.ended), *unknown)
+    unknown = (key_from_proto(verdict.instance) for verdict, kind in known if kind is None)
+    ended = (*(key_from_proto(endpoint) for endpoint in message.ended), *unknown)
     staleness = duration_from_proto(message.staleness) if message.HasField("staleness") else None
-    return PeerMessage(message.node, VerdictChanges(tuple(told), ended), staleness)
+    return PeerMessage(message.node, VerdictChanges(tuple(verdicts), ended), staleness)
 
 
 def _endpoint(key: InstanceKey) -> topology_pb2.Endpoint:
@@ -234,8 +236,8 @@ def list_to_proto(
         next_page_token=next_token,
         staleness=duration_to_proto(staleness),
         lost_data_centers=[
-            pb.LostDataCenter(name=each.name, server_count=each.servers, unreachable_count=each.unreachable)
-            for each in lost
+            pb.LostDataCenter(name=center.name, server_count=center.servers, unreachable_count=center.unreachable)
+            for center in lost
         ],
     )
 
@@ -278,11 +280,11 @@ def explanation_to_proto(explanation: Explanation, now: datetime) -> pb.Explanat
         rules=[_rule_to_proto(rule) for rule in explanation.rules],
         warnings=[_warning_trace_to_proto(warning) for warning in explanation.warnings],
         suppressions=[_suppression_to_proto(suppression) for suppression in explanation.suppressions],
-        witnesses=[_witness_to_proto(each) for each in explanation.witnesses],
+        witnesses=[_witness_to_proto(witness) for witness in explanation.witnesses],
         subject=instance_to_proto(explanation.subject),
         facts=None if explanation.seen is None else _facts_to_proto(explanation.seen, explanation.downtime_remaining),
         cluster_domain=explanation.cluster_domain,
-        others=[reported_to_proto(each, now) for each in explanation.notices],
+        others=[reported_to_proto(notice, now) for notice in explanation.notices],
     )
 
 

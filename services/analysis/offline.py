@@ -114,25 +114,25 @@ def _duration(settings: pb.AnalysisSettings, name: str, default: timedelta) -> t
 
 
 def _memories(memory: pb.AnalysisMemory, file: SnapshotFile) -> Iterator[InstanceMemory]:
-    for number, each in enumerate(memory.instances):
+    for number, entry in enumerate(memory.instances):
         path: Path = ("memory", "instances", number)
-        key = InstanceKey.of(each.instance.host, each.instance.port or DEFAULT_PORT)
+        key = InstanceKey.of(entry.instance.host, entry.instance.port or DEFAULT_PORT)
         instance = file.snapshot.instances.get(key)
         if instance is None:
             raise file.error((*path, "instance"), f"{key} is not among the instances")
         for name in ("suspect_time", "restart_time"):
-            for place, problem in wrong_time(each, name, path):
+            for place, problem in wrong_time(entry, name, path):
                 raise file.error(place, problem)
-        position = BinlogPosition(each.suspected_position.file, each.suspected_position.position)
-        if each.HasField("suspect_time") and instance.binlog_position is None:
+        position = BinlogPosition(entry.suspected_position.file, entry.suspected_position.position)
+        if entry.HasField("suspect_time") and instance.binlog_position is None:
             problem = f"{key} has no binlog_position, so its position since then is unknown"
             raise file.error((*path, "suspect_time"), problem)
         yield InstanceMemory(
             key,
-            position if each.HasField("suspected_position") else instance.binlog_position,
-            time_from_proto(each.suspect_time) if each.HasField("suspect_time") else None,
-            time_from_proto(each.restart_time) if each.HasField("restart_time") else None,
-            pseudo_gtid=each.pseudo_gtid,
+            position if entry.HasField("suspected_position") else instance.binlog_position,
+            time_from_proto(entry.suspect_time) if entry.HasField("suspect_time") else None,
+            time_from_proto(entry.restart_time) if entry.HasField("restart_time") else None,
+            pseudo_gtid=entry.pseudo_gtid,
         )
 
 
@@ -186,9 +186,9 @@ class _Depths:
             depth = -1 if at is None else None
         if at is not None:
             depth = self._known.get(at)
-        for each in reversed(way):
+        for member in reversed(way):
             depth = None if depth is None else depth + 1
-            self._known[each] = depth
+            self._known[member] = depth
         return self._known[key]
 
     def _source(self, key: InstanceKey) -> InstanceKey | None:
@@ -225,10 +225,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stderr.write(f"analyze: {given.file}: {problem_of(error)}\n")
         return EXIT_USAGE
     analyst = _analyst_of(case)
-    found = _found(analyst, case.now, downtimed=given.downtimed, healthy=given.healthy)
+    findings = _sorted_findings(analyst, case.now, downtimed=given.downtimed, healthy=given.healthy)
     advice = analyst.notices(case.now) if given.advice else ()
     json_wanted = given.output == "json"
-    lines = [*map(_as_json if json_wanted else _as_text, found)]
+    lines = [*map(_as_json if json_wanted else _as_text, findings)]
     lines += map(_advice_as_json if json_wanted else _advice_as_text, advice)
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return 0
@@ -241,17 +241,17 @@ def _analyst_of(case: Case) -> Analyst:
     return analyst
 
 
-def _found(analyst: Analyst, now: datetime, *, downtimed: bool, healthy: bool) -> list[Finding]:
+def _sorted_findings(analyst: Analyst, now: datetime, *, downtimed: bool, healthy: bool) -> list[Finding]:
     """Return the findings in list order.
 
     Args:
         downtimed: Include findings that are skipped because of a downtime.
         healthy: Include analysed instances without a problem.
     """
-    found = analyst.findings()
+    findings = analyst.findings()
     if healthy:
-        found = (*found, *analyst.healthy(now))
-    shown = (finding for finding in found if downtimed or not finding.skippable)
+        findings = (*findings, *analyst.healthy(now))
+    shown = (finding for finding in findings if downtimed or not finding.skippable)
     return sorted(shown, key=lambda finding: finding.place)
 
 
@@ -270,14 +270,14 @@ def _advice_as_text(advice: Notice) -> str:
 
 
 def _advice_as_json(advice: Notice) -> str:
-    told = {
+    fields = {
         "instance": str(advice.instance),
         "advice": advice.kind.name,
         "description": f"{advice.kind.value}: {advice.seen}",
         "remedy": advice.remedy,
         "cluster_id": advice.cluster_id,
     }
-    return json.dumps(told, ensure_ascii=False)
+    return json.dumps(fields, ensure_ascii=False)
 
 
 def _as_text(finding: Finding) -> str:
@@ -295,7 +295,7 @@ def _cluster(finding: Finding) -> str:
 
 def _as_json(finding: Finding) -> str:
     recovery = finding.kind.consequence.recovery
-    told: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "instance": str(finding.instance),
         "code": finding.kind.name,
         "orchestrator_code": finding.kind.orchestrator_code,
@@ -308,14 +308,14 @@ def _as_json(finding: Finding) -> str:
         "recovery": recovery.name if recovery is not None else "",
         "registered": finding.kind.consequence.registered,
         "way_out": way_out(finding.kind),
-        "emergencies": [each.name for each in finding.kind.consequence.emergency],
+        "emergencies": [action.name for action in finding.kind.consequence.emergency],
         "downtimed": finding.downtimed,
         "replicas_downtimed": finding.replicas_downtimed,
         "graced": finding.graced,
         "counts": asdict(finding.counts),
         "replicas": [str(key) for key in finding.replicas],
     }
-    return json.dumps(told, ensure_ascii=False)
+    return json.dumps(fields, ensure_ascii=False)
 
 
 if __name__ == "__main__":

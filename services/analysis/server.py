@@ -29,9 +29,9 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
     async def ListFindings(self, request: pb.ListFindingsRequest, context: Any) -> pb.ListFindingsResponse:
         least = convert.severity_from_proto(request.min_severity)
         page, token = self._app.list_findings(request.cluster, request.page_size, request.page_token, least)
-        lost, explained = self._app.lost_centers(each.instance for each in page)
-        told = () if request.page_token else lost
-        return convert.list_to_proto(page, token, self._app.staleness(), self._app.now(), told, explained)
+        lost, explained = self._app.lost_centers(finding.instance for finding in page)
+        centers = () if request.page_token else lost
+        return convert.list_to_proto(page, token, self._app.staleness(), self._app.now(), centers, explained)
 
     async def WatchFindings(
         self, request: pb.WatchFindingsRequest, context: Any
@@ -50,9 +50,13 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
     async def ListChanges(self, request: pb.ListChangesRequest, context: Any) -> pb.ListChangesResponse:
         subject = convert.subject_from_proto(request)
         page, token = self._app.list_changes(subject, request.page_size, request.page_token)
-        return pb.ListChangesResponse(changes=[convert.change_to_proto(each) for each in page], next_page_token=token)
+        return pb.ListChangesResponse(
+            changes=[convert.change_to_proto(change) for change in page], next_page_token=token
+        )
 
     async def Explain(self, request: pb.ExplainRequest, context: Any) -> pb.ExplainResponse:
         explanations = self._app.explain(convert.subject_from_proto(request))
         now = self._app.now()
-        return pb.ExplainResponse(explanations=[convert.explanation_to_proto(each, now) for each in explanations])
+        return pb.ExplainResponse(
+            explanations=[convert.explanation_to_proto(explanation, now) for explanation in explanations]
+        )

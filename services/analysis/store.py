@@ -67,7 +67,7 @@ class ChangelogStore:
                 last = connection.execute(sa.select(LAST)).all()
         except (SQLAlchemyError, OSError) as error:
             raise StoreUnusable(f"store {shown(str(self._engine.url))}: {reason_of(error)}") from None
-        return Past(tuple(_changes(reversed(changes))), dict(_found(last)))
+        return Past(tuple(_changes(reversed(changes))), dict(_last_findings(last)))
 
     def write(self, news: Unwritten, now: datetime) -> None:
         try:
@@ -80,7 +80,7 @@ class ChangelogStore:
                     connection.execute(sa.delete(CHANGES).where(CHANGES.c.change_time_us < oldest))
                 for key in news.last:
                     connection.execute(sa.delete(LAST).where(LAST.c.host == key.host, LAST.c.port == key.port))
-                rows = [_found_row(key, found) for key, found in news.last.items() if found is not None]
+                rows = [_last_finding_row(key, last) for key, last in news.last.items() if last is not None]
                 if rows:
                     connection.execute(sa.insert(LAST), rows)
         except (SQLAlchemyError, OSError) as error:
@@ -100,7 +100,7 @@ def _changes(rows: Any) -> Iterator[FindingChange]:
             yield FindingChange(row.number, key, row.cluster_id, before, after, _time(row.change_time_us), lasted)
 
 
-def _found(rows: Any) -> Iterator[tuple[InstanceKey, Found]]:
+def _last_findings(rows: Any) -> Iterator[tuple[InstanceKey, Found]]:
     for row in rows:
         kind = _kind(row.kind)
         if kind is not None:
@@ -120,9 +120,9 @@ def _change_row(change: FindingChange) -> dict[str, object]:
     }
 
 
-def _found_row(key: InstanceKey, found: Found) -> dict[str, object]:
-    since_us = _microseconds(found.since - _EPOCH)
-    return {"host": key.host, "port": key.port, "kind": found.kind.name, "since_us": since_us}
+def _last_finding_row(key: InstanceKey, last: Found) -> dict[str, object]:
+    since_us = _microseconds(last.since - _EPOCH)
+    return {"host": key.host, "port": key.port, "kind": last.kind.name, "since_us": since_us}
 
 
 def _kind(name: str) -> FindingKind | None:

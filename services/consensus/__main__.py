@@ -128,7 +128,7 @@ async def _serve(
         logging.shutdown()
         os._exit(exit_code)
     anew = None if stopped.is_set() else node.replaces_store.result()
-    with _cut_short(STOP_S, exit_code=0 if anew is None else EXIT_STORE_LOST):
+    with _exit_on_timeout(STOP_S, exit_code=0 if anew is None else EXIT_STORE_LOST):
         await node.stop()
     if anew is not None:
         return anew
@@ -137,7 +137,7 @@ async def _serve(
 
 
 @contextlib.contextmanager
-def _cut_short(within_s: float, exit_code: int) -> Iterator[None]:
+def _exit_on_timeout(within_s: float, exit_code: int) -> Iterator[None]:
     """End the process if the block takes too long, as on a hanging disk; all that was acknowledged is on disk."""
 
     def end() -> None:

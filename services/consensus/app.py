@@ -110,7 +110,7 @@ class ConsensusApp:
 
     def known_group_version(self) -> int:
         """Return the newest known group version: the applied one, or one that a refusing member has reported."""
-        return max(self.loop.machine.group.version, *(each.group_version for each in self._unreached().values()), 0)
+        return max(self.loop.machine.group.version, *(peer.group_version for peer in self._unreached().values()), 0)
 
     def local_conditions(self) -> LocalConditions:
         """Return what the warnings check in addition to the status of the core."""
@@ -194,10 +194,10 @@ class ConsensusApp:
 
     def recovery(self, recovery_id: str) -> RecoveryRecord:
         """Return the record of one recovery from the applied state, or raise `RecoveryUnknown`."""
-        found = self.loop.machine.journal.get(recovery_id)
-        if found is None:
+        recovery = self.loop.machine.journal.get(recovery_id)
+        if recovery is None:
             raise RecoveryUnknown(recovery_id)
-        return found
+        return recovery
 
     def recoveries(self, cluster_id: str, *, only_open: bool) -> tuple[RecoveryRecord, ...]:
         """Return the recovery records from the applied state, newest first; empty `cluster_id` = all clusters."""
@@ -211,10 +211,10 @@ class ConsensusApp:
         """Return the primary of a cluster (id, exact alias, a present or former primary), or raise `ClusterUnknown`."""
         if linearizable:
             await self.read_barrier()
-        found = self.loop.machine.find_primary(cluster) or self.loop.machine.directory.find_server(cluster)
-        if found is None:
+        primary = self.loop.machine.find_primary(cluster) or self.loop.machine.directory.find_server(cluster)
+        if primary is None:
             raise ClusterUnknown(cluster)
-        return found
+        return primary
 
     async def read_barrier(self) -> None:
         """Apply everything that was committed before the call, or raise `NotLeader` or `NoLeader`."""

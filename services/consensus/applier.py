@@ -48,7 +48,7 @@ class Applier:
         self._put_off: Sequence[Entry] = ()
         self._untold_index = 0
 
-    def put_off(self, entries: Sequence[Entry]) -> None:
+    def postpone(self, entries: Sequence[Entry]) -> None:
         """Postpone entries; call `take_postponed` before any further entries are applied or postponed."""
         assert not self._put_off, "entries are applied in order"
         self._put_off = entries

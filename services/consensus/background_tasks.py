@@ -15,7 +15,13 @@ from typing import Final
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.transfer import TransferPolicy
 from services.consensus.core.state.commands import EndDue, RaiseGroupVersion
-from services.consensus.core.state.group import GroupFacts, PeerInfo, leads_out, newest_common_version, wanted_changes
+from services.consensus.core.state.group import (
+    GroupFacts,
+    PeerInfo,
+    newest_common_version,
+    removes_leader,
+    wanted_changes,
+)
 from services.consensus.core.state.machine import relies_on_time
 from services.consensus.group_changes import GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
@@ -142,5 +148,5 @@ class BackgroundTasks:
         if handover is not None:
             log.info("consensus.transfer_started", extra={"reason": handover.reason.value, "member": handover.target})
             await self._changes.transfer(handover.target)
-        elif self._app.leads and leads_out(machine.replacements.open(), self._app.member()):
+        elif self._app.leads and removes_leader(machine.replacements.open(), self._app.member()):
             await self._changes.transfer()

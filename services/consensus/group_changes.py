@@ -97,10 +97,10 @@ class GroupChanges:
 
     def member(self, member_id: int) -> RaftMember:
         """Return a member; raise `ChangeBlocked` if none has this id."""
-        found = self._find(member_id)
-        if found is None:
+        member = self._find(member_id)
+        if member is None:
             raise ChangeBlocked(ChangeBlocker.UNKNOWN_MEMBER)
-        return found
+        return member
 
     async def transfer(
         self, target: int = NO_MEMBER, *, force: bool = False, hold_s: float = 0.0, validate_only: bool = False
@@ -210,7 +210,7 @@ class GroupAdministration:
         self._app.require_leader()
         present = self.settings()[0]
         merged = GroupSettings(*(new or old for new, old in zip(astuple(wanted), astuple(present), strict=True)))
-        if problem := merged.problem() or merged.imprudence():
+        if problem := merged.problem() or merged.timing_problem():
             raise InvalidSettings(problem)
         if validate_only:
             return merged, 0

@@ -140,7 +140,7 @@ class MemberLoop(MemberRequests):
         event = Received(message)
         self._inbox.append(event)
         if self._core.may_have_effect(event) and not self._scheduled:
-            self._context.run(self._turn)
+            self._context.run(self._run_iteration)
 
     def unreachable(self, member_id: int) -> None:
         """Record that the connection to a peer broke."""
@@ -164,7 +164,7 @@ class MemberLoop(MemberRequests):
     def report(self, report: Report) -> None:
         """Process a report of the store's writer; call it on the loop's thread."""
         if isinstance(report, Broken):
-            self._stop_for_good(report.exit_code, f"store: {report.problem}")
+            self._halt_once(report.exit_code, f"store: {report.problem}")
             return
         durable = self.watch.reported(report, self._read_clock())
         if durable is not None:
@@ -220,9 +220,9 @@ class MemberLoop(MemberRequests):
             self._scheduled = True
             if self.turned is not None:
                 self._put_at = self._clock()
-            self._loop.call_soon(self._turn, context=self._context)
+            self._loop.call_soon(self._run_iteration, context=self._context)
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         self._scheduled = False
         if self._halted:
             return
@@ -234,15 +234,15 @@ class MemberLoop(MemberRequests):
             output = self._core.take_output()
             for observer in self._observers:
                 observer.output(self._now, output)
-            self._carry_out(output)
+            self._dispatch_output(output)
         except InvariantViolated as violation:
-            self._stop_for_good(EXIT_HALTED, f"invariant {violation}")
+            self._halt_once(EXIT_HALTED, f"invariant {violation}")
         except UnknownCommand as error:
-            self._stop_for_good(EXIT_HALTED, f"the log has a command of a newer group version: {error}")
+            self._halt_once(EXIT_HALTED, f"the log has a command of a newer group version: {error}")
         except Exception as error:
             # The iteration may be half done, so the state in memory can no longer be relied upon (C4).
             log.exception("consensus.iteration_failed")
-            self._stop_for_good(EXIT_HALTED, f"an iteration of the loop failed: {error!r}")
+            self._halt_once(EXIT_HALTED, f"an iteration of the loop failed: {error!r}")
         self.view.note_leading(leading=self.leads_with_lease())
         if self.turned is not None:
             self.turned(self._put_at or began, began, self._clock())
@@ -253,7 +253,7 @@ class MemberLoop(MemberRequests):
     def _step_now(self, event: Event) -> None:
         """Process an event before the queued ones, and carry out its consequences before this returns."""
         self._inbox.appendleft(event)
-        self._turn()
+        self._run_iteration()
 
     def _step_all(self) -> None:
         began = self._read_clock()
@@ -291,7 +291,7 @@ class MemberLoop(MemberRequests):
         self._writes.give_up(now)
         self._inbox.append(Tick())
         if not self._scheduled:
-            self._turn()
+            self._run_iteration()
         self._schedule_tick(self._next_tick_ns())
 
     def _next_tick_ns(self) -> int:
@@ -317,7 +317,7 @@ class MemberLoop(MemberRequests):
 
     # Output, in the order of its fields.
 
-    def _carry_out(self, output: Output) -> None:
+    def _dispatch_output(self, output: Output) -> None:
         for batch in output.persist:
             self._batches.submitted(batch)
             install = None if batch.install is None else self._install(batch.number)
@@ -339,7 +339,7 @@ class MemberLoop(MemberRequests):
         if output.quarantine:
             self._submit(StoreWrite(quarantine=output.quarantine))
         if output.persist and len(output.committed) >= MANY_APPLIED and not self.view.leads:
-            self._applying.put_off(output.committed)
+            self._applying.postpone(output.committed)
         elif output.committed:
             self._apply(output.committed)
         for member_id in output.snapshot_wanted:
@@ -347,7 +347,7 @@ class MemberLoop(MemberRequests):
 
     def _submit(self, write: StoreWrite) -> None:
         self.watch.submitted(self._now)
-        self._writer.submit(self._rows.ride(write, self.machine.mark, self._now))
+        self._writer.submit(self._rows.piggyback(write, self.machine.mark, self._now))
 
     def _install(self, number: int) -> Install:
         """Return the write that replaces all state rows; it also supersedes changes that were not written yet (N4)."""
@@ -448,7 +448,7 @@ class MemberLoop(MemberRequests):
 
     # Shutdown.
 
-    def _stop_for_good(self, exit_code: int, why: str) -> None:
+    def _halt_once(self, exit_code: int, why: str) -> None:
         if not self._halted:
             self._halted = True
             self._fail_waiters()

@@ -69,7 +69,7 @@ class GroupSeen:
     changing: bool = False
 
 
-def namesake(group: GroupSeen, name: str) -> RaftMember | None:
+def member_named(group: GroupSeen, name: str) -> RaftMember | None:
     """Return the group's member with the name of this node."""
     return next((member for member in group.configuration.members if member.name == name), None)
 
@@ -79,7 +79,7 @@ def rejoin_blocker(group: GroupSeen, member_id: int, name: str) -> str:
 
     The store is given up only while every other voter is healthy, so that everything ever committed is in their stores.
     """
-    known = namesake(group, name)
+    known = member_named(group, name)
     if known is None:
         return f"no member is named {name}: it was removed from the group"
     if known.member_id != member_id and known.member_id not in group.unfit:
@@ -192,7 +192,7 @@ class Rejoin:
         group = await self._fetch_group()
         if self._myself.member_id in group.configuration.ids:
             return  # The handshake is still in progress.
-        former = namesake(group, self._myself.name)
+        former = member_named(group, self._myself.name)
         if former is not None and former.member_id not in group.unfit:
             self._report(f"the group still counts member {former.member_id} as healthy")
             return
@@ -285,10 +285,10 @@ class RemoteGroup:
 def group_seen(status: pb.GetStatusResponse) -> GroupSeen:
     """Convert a leader's status to the state of its group."""
     members = configuration_of(map(member_from_proto, status.members))
-    unfit = frozenset(peer.member.member_id for peer in status.peers if not _is_well(peer))
+    unfit = frozenset(peer.member.member_id for peer in status.peers if not _is_healthy(peer))
     return GroupSeen(members, unfit, changing=bool(status.replacements) or status.draining)
 
 
-def _is_well(peer: pb.PeerStatus) -> bool:
+def _is_healthy(peer: pb.PeerStatus) -> bool:
     heard = peer.HasField("last_contact") and peer.last_contact.ToTimedelta() <= _SILENT
     return heard and not peer.quarantined and peer.store_health in _USABLE

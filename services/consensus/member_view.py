@@ -87,7 +87,7 @@ class MemberView:
         if output.lease is not None:
             self._extended(output.lease, heartbeat_ns)
         if output.leadership is not None:
-            self._led(output.leadership)
+            self._update_leadership(output.leadership)
         if output.configuration is not None:
             self._configured(output.configuration)
         if output.draining is not None:
@@ -119,7 +119,7 @@ class MemberView:
             self._reported_lease = lease
             self.lease_changed.fire()
 
-    def _led(self, leadership: Leadership) -> None:
+    def _update_leadership(self, leadership: Leadership) -> None:
         led, self.leadership = self.leads, leadership
         if led != self.leads:
             name = "consensus.became_leader" if self.leads else "consensus.lost_leadership"

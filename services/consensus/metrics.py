@@ -87,11 +87,11 @@ class CoreMetrics:
 
     def output(self, now: int, output: Output) -> None:
         if output.leadership is not None:
-            self._led(output.leadership)
+            self._record_leadership(output.leadership)
         for batch in output.persist:
-            self._handed_out(now, batch)
+            self._record_batch(now, batch)
         for outgoing in output.messages:
-            self._said(outgoing)
+            self._count_vote(outgoing)
         if output.lease is not None:
             self._leased(now, output.lease)
         if output.committed:
@@ -139,7 +139,7 @@ class CoreMetrics:
         """Return the age in seconds of the oldest batch that is not durable yet."""
         return (self._clock() - self._submitted[0][1]) / SECOND if self._submitted else 0.0
 
-    def _handed_out(self, now: int, batch: PersistBatch) -> None:
+    def _record_batch(self, now: int, batch: PersistBatch) -> None:
         self._submitted.append((batch.number, now))
         if batch.install is not None:
             self._installed.add(1)
@@ -157,7 +157,7 @@ class CoreMetrics:
             self._commit.record((now - appended_at) / SECOND, {"stage": "quorum"})
             self._committed_at.append(appended_at)
 
-    def _said(self, outgoing: Outgoing) -> None:
+    def _count_vote(self, outgoing: Outgoing) -> None:
         message = outgoing.message
         if not isinstance(message, PreVoteResponse | VoteResponse):
             return
@@ -168,7 +168,7 @@ class CoreMetrics:
         elif refused:
             self._refused.add(1, {"reason": message.refusal.value})
 
-    def _led(self, leadership: Leadership) -> None:
+    def _record_leadership(self, leadership: Leadership) -> None:
         before, self._leadership = self._leadership, leadership
         if before.role is RaftRole.CANDIDATE and leadership.role is not RaftRole.CANDIDATE:
             self._elections.add(1, {"result": "won" if leadership.role is RaftRole.LEADER else "lost"})

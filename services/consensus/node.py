@@ -238,8 +238,8 @@ class Node:
     def _peer_infos(self) -> Mapping[int, PeerInfo]:
         """Return what each member reported in its newest handshake."""
         hellos = self._transport.handshake.introductions.items()
-        said = {member_id: PeerInfo(hello.incarnation, group_versions(hello)[1]) for member_id, hello in hellos}
-        return {**said, self.app.identity.member_id: PeerInfo(self._incarnation, self.app.max_group_version)}
+        infos = {member_id: PeerInfo(hello.incarnation, group_versions(hello)[1]) for member_id, hello in hellos}
+        return {**infos, self.app.identity.member_id: PeerInfo(self._incarnation, self.app.max_group_version)}
 
     def _versions(self) -> Mapping[int, int]:
         return {member_id: known.version for member_id, known in self._peer_infos().items()}

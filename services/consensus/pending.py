@@ -124,10 +124,10 @@ class PendingProposals:
 
         If another leader's entry took the place of a write, the outcome of that write is unknown.
         """
-        found = self._logged.pop(entry.index, None)
-        if found is None:
+        proposal = self._logged.pop(entry.index, None)
+        if proposal is None:
             return None
-        term, write, last_of = found
+        term, write, last_of = proposal
         if last_of:
             del self._proposed[last_of]
         if term == entry.term:

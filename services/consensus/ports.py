@@ -101,14 +101,14 @@ class Store(Protocol):
     def reconnect(self) -> None:
         """Reconnect after `StoreLost`; raises it again if that fails."""
 
-    def tidy(self, *, idle: bool) -> bool:
+    def maintain(self, *, idle: bool) -> bool:
         """Do a part of the maintenance, such as a checkpoint; return whether there is more. Errors as in `write`.
 
         Args:
             idle: There were no writes for a while; otherwise only urgent work is done.
         """
 
-    def relieve(self) -> None:
+    def free_space(self) -> None:
         """Free disk space after `StoreFull`; raises the errors of `write`."""
 
     def has_room(self) -> bool:

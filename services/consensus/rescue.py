@@ -63,20 +63,20 @@ def _backup(given: argparse.Namespace) -> tuple[int, dict[str, Any]]:
 
 def _recover(given: argparse.Namespace) -> tuple[int, dict[str, Any]]:
     reading, beside = read_only(given.store, given.acknowledged_file)
-    found = describe(reading, beside)
+    summary = describe(reading, beside)
     report = {
-        "member_id": found["member_id"],
+        "member_id": summary["member_id"],
         "name": only_member(reading).name,
-        "last_index": found["last_index"],
-        "last_term": found["last_term"],
-        "applied_index": found["applied_index"],
-        "former_group_id": found["group_id"],
-        "former_members": found["members"],
-        "quarantine": found["quarantine"],
+        "last_index": summary["last_index"],
+        "last_term": summary["last_term"],
+        "applied_index": summary["applied_index"],
+        "former_group_id": summary["group_id"],
+        "former_members": summary["members"],
+        "quarantine": summary["quarantine"],
     }
     if not given.i_accept_loss:
-        return EXIT_NOT_ACCEPTED, {**report, "recovered": False, "term": found["current_term"] + TERMS}
-    group = recover(given.store, found["listed_id"], given.acknowledged_file)
+        return EXIT_NOT_ACCEPTED, {**report, "recovered": False, "term": summary["current_term"] + TERMS}
+    group = recover(given.store, summary["listed_id"], given.acknowledged_file)
     return 0, {
         **report,
         "recovered": True,

@@ -178,7 +178,7 @@ class ConsensusSettings(ServiceSettings):
         return self
 
     @model_validator(mode="after")
-    def _join_is_whole(self) -> Self:
+    def _check_join(self) -> Self:
         if self.join and self.members:
             raise ValueError("members: only for a new group; must be empty with `join`")
         if self.join and not self.member_id:
@@ -201,13 +201,13 @@ class ConsensusSettings(ServiceSettings):
         """Members of a new group, by id; empty for a member that joins a group."""
         if self.join:
             return ()
-        return tuple(sorted(self.members or (self._alone(1),), key=lambda member: member.member_id))
+        return tuple(sorted(self.members or (self._single_member(1),), key=lambda member: member.member_id))
 
     @property
     def member(self) -> MemberSettings:
         """This member at its first start."""
         if self.join:
-            return self._alone(self.member_id)
+            return self._single_member(self.member_id)
         return next(member for member in self.group if member.name == self.node)
 
     def rejoined(self, member_id: int) -> ConsensusSettings:
@@ -222,7 +222,7 @@ class ConsensusSettings(ServiceSettings):
         }
         return self.model_copy(update=changed)
 
-    def _alone(self, member_id: int) -> MemberSettings:
+    def _single_member(self, member_id: int) -> MemberSettings:
         return MemberSettings(
             member_id=member_id,
             name=self.node,

@@ -26,7 +26,7 @@ class StoreWatch:
         self.problem = ""
         self._slow_ns = slow_ns
         self._stall_ns = stall_ns
-        self._told = StoreHealth.OK
+        self._last_reported = StoreHealth.OK
         self._submitted: deque[int] = deque()
         self._probes_wanted = 0
         self._good_probes = 0
@@ -66,9 +66,9 @@ class StoreWatch:
 
     def take_change(self) -> StoreHealth | None:
         """Return the health if it changed since the last call."""
-        if self.health is self._told:
+        if self.health is self._last_reported:
             return None
-        self._told = self.health
+        self._last_reported = self.health
         return self.health
 
     def take_probes(self) -> int:

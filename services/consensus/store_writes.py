@@ -143,7 +143,7 @@ class UnwrittenRows:
         if self._since is None:
             self._since = now
 
-    def ride(self, write: StoreWrite, mark: Mark, now: int) -> StoreWrite:
+    def piggyback(self, write: StoreWrite, mark: Mark, now: int) -> StoreWrite:
         """Return a write with all waiting rows added if they are old enough; `mark` is the state machine's position."""
         if self._since is None or (now < self._since + RIPE_NS and len(self._changes) < MANY):
             return write

@@ -58,7 +58,7 @@ def _run_command(arguments: Sequence[str]) -> int:
     except SystemExit as done:
         return done.code if isinstance(done.code, int) else Exit.OK
     except CtlError as error:
-        return _say(str(error), error.exit_code)
+        return _print_error(str(error), error.exit_code)
     except BrokenPipeError:
         # The reader of the output has closed the pipe (`| head`): discard what is still buffered.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -68,14 +68,14 @@ def _run_command(arguments: Sequence[str]) -> int:
             import traceback
 
             traceback.print_exc()
-        return _say(
+        return _print_error(
             f"internal error: {type(error).__name__}; PRIMACY_CTL_LOG_LEVEL=DEBUG shows where; please report it",
             Exit.INTERNAL,
         )
     return Exit.OK
 
 
-def _say(message: str, code: int) -> int:
+def _print_error(message: str, code: int) -> int:
     sys.stderr.write(f"primacy: {message}\n")
     return code
 

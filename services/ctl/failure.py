@@ -83,7 +83,7 @@ def exit_code_of(code: grpc.StatusCode) -> Exit:
 
 def describe(where: str, error: RemoteError) -> CtlError:
     """Return the user's error for a failed call to `where`: what happened, and what to do next."""
-    return CtlError(f"{where}: {_said(error)}{_next_step(error)}", exit_code_of(error.code))
+    return CtlError(f"{where}: {_error_text(error)}{_next_step(error)}", exit_code_of(error.code))
 
 
 _HUNG_UP: Final = ("Socket closed", "handshake failed")
@@ -91,10 +91,10 @@ _HUNG_UP: Final = ("Socket closed", "handshake failed")
 
 
 def _hung_up(error: RemoteError) -> bool:
-    return error.code is grpc.StatusCode.UNAVAILABLE and any(each in error.message for each in _HUNG_UP)
+    return error.code is grpc.StatusCode.UNAVAILABLE and any(phrase in error.message for phrase in _HUNG_UP)
 
 
-def _said(error: RemoteError) -> str:
+def _error_text(error: RemoteError) -> str:
     if error.reason:
         return error.message
     if _hung_up(error):

@@ -101,14 +101,14 @@ def _packed(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def _read(connection: socket.socket, size: int, deadline: float) -> bytes:
-    found = b""
-    while len(found) < size:
+    data = b""
+    while len(data) < size:
         connection.settimeout(max(deadline - time.monotonic(), 0.001))
-        part = connection.recv(size - len(found))
+        part = connection.recv(size - len(data))
         if not part:
             raise EOFError
-        found += part
-    return found
+        data += part
+    return data
 
 
 _REQUEST = _request()

@@ -40,7 +40,7 @@ def json_line(value: Message | Mapping[str, Any]) -> str:
     if line.isprintable():
         return line
     # Escape control and bidirectional characters, which may come from servers and would affect a terminal.
-    return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in line)
+    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in line)
 
 
 def _plain(value: Any) -> Any:

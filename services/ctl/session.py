@@ -102,7 +102,7 @@ def command(
 
     def turned(function: Callable[..., Any]) -> Callable[..., None]:
         own = dict(inspect.signature(function, eval_str=True).parameters)
-        groups = {each.name: each.annotation for each in own.values() if _is_group(each.annotation)}
+        groups = {parameter.name: parameter.annotation for parameter in own.values() if _is_group(parameter.annotation)}
         options = {name: inspect.signature(group.of, eval_str=True).parameters for name, group in groups.items()}
         parameters = {name: parameter for name, parameter in own.items() if name not in groups}
         for declared in options.values():
@@ -112,13 +112,17 @@ def command(
 
         @functools.wraps(function)
         def run(**given: Any) -> None:
-            made = {name: group.of(**{each: given[each] for each in options[name]}) for name, group in groups.items()}
-            done = function(**made, **{name: value for name, value in given.items() if name in own})
+            group_values = {
+                name: group.of(**{option: given[option] for option in options[name]}) for name, group in groups.items()
+            }
+            done = function(**group_values, **{name: value for name, value in given.items() if name in own})
             if inspect.iscoroutine(done):
-                _complete(made["session"].suite, done)
+                _complete(group_values["session"].suite, done)
 
-        run.__annotations__ = {each.name: each.annotation for each in parameters.values()}
-        signature = inspect.Signature([each.replace(kind=each.KEYWORD_ONLY) for each in parameters.values()])
+        run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters.values()}
+        signature = inspect.Signature(
+            [parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in parameters.values()]
+        )
         setattr(run, "__signature__", signature)  # noqa: B010  Functions are not declared to have it.
         if app is not None:
             app.command(name)(run)
@@ -133,11 +137,13 @@ def with_parameters_of(declared: Callable[..., None], function: Callable[..., An
     Its own groups of options follow; all other parameters reach it by name.
     """
     groups = [
-        each for each in inspect.signature(function, eval_str=True).parameters.values() if _is_group(each.annotation)
+        parameter
+        for parameter in inspect.signature(function, eval_str=True).parameters.values()
+        if _is_group(parameter.annotation)
     ]
     own = inspect.signature(declared, eval_str=True).parameters.values()
     functools.update_wrapper(function, declared)
-    signature = inspect.Signature([each.replace(kind=each.KEYWORD_ONLY) for each in (*own, *groups)])
+    signature = inspect.Signature([parameter.replace(kind=parameter.KEYWORD_ONLY) for parameter in (*own, *groups)])
     setattr(function, "__signature__", signature)  # noqa: B010  Functions are not declared to have it.
     return function
 

@@ -118,7 +118,7 @@ class TreeLine:
 
 def tree_line(content: Cell, below: Iterable[TreeLine | Cell] = ()) -> TreeLine:
     """Return a line with its children: other twigs, or lines without children."""
-    return TreeLine((content,), tuple(each if isinstance(each, TreeLine) else TreeLine((each,)) for each in below))
+    return TreeLine((content,), tuple(child if isinstance(child, TreeLine) else TreeLine((child,)) for child in below))
 
 
 def drawn(trees: Iterable[TreeLine], gap: int = 1) -> list[Line]:
@@ -130,10 +130,10 @@ def _rows(tree: TreeLine, head: str, below: str) -> Iterator[Sequence[Cell]]:
     """Yield the line of a twig with the connector `head`, and those of all its descendants with the prefix `below`."""
     first, *rest = tree.cells
     yield line(dim(head), first), *rest
-    for number, each in enumerate(tree.below, start=1):
+    for number, child in enumerate(tree.below, start=1):
         last = number == len(tree.below)
         mark, trunk = (_LAST_BRANCH, _NO_TRUNK) if last else (_BRANCH, _TRUNK)
-        yield from _rows(each, below + mark, below + trunk)
+        yield from _rows(child, below + mark, below + trunk)
 
 
 UNKNOWN = "?"

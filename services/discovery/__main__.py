@@ -157,12 +157,12 @@ async def _run(
 
 
 async def _keep_health(server: GrpcServer, app: DiscoveryApp) -> None:
-    told: bool | None = None
+    was_serving: bool | None = None
     while True:
-        if app.serving != told:
-            told = app.serving
-            await server.set_all_serving(serving=told)
-            log.info("discovery.health", extra={"serving": told})
+        if app.serving != was_serving:
+            was_serving = app.serving
+            await server.set_all_serving(serving=was_serving)
+            log.info("discovery.health", extra={"serving": was_serving})
         await asyncio.sleep(HEALTH_PERIOD_S)
 
 

@@ -161,7 +161,7 @@ class DiscoveryApp:
             InstanceUnreachable, AccountRefused, InstanceNotRead: The server is unknown and cannot be read.
         """
         await self._poller.wait_started()
-        self._poller.try_out(key)
+        self._poller.request_endpoint(key)
         first = await self._poller.probe(key, ProbeDepth.FULL)
         if first is None:
             self._refuse_unless_seen(key, ProbeFailure(FailureKind.TIMEOUT, 0, "too many probes are queued; try again"))
@@ -272,9 +272,9 @@ class DiscoveryApp:
         Raises:
             ClusterUnknown, AmbiguousCluster: No such cluster, or several.
         """
-        found = self._topology.instances
-        keys = self._topology.members(self._cluster_id(cluster)) if cluster else found.keys()
-        instances = (found[key] for key in sorted(keys, key=_PLACE))
+        by_key = self._topology.instances
+        keys = self._topology.members(self._cluster_id(cluster)) if cluster else by_key.keys()
+        instances = (by_key[key] for key in sorted(keys, key=_PLACE))
         return [
             instance
             for instance in instances
@@ -321,10 +321,10 @@ class DiscoveryApp:
         named = sorted(known.cluster_id for known in self._topology.clusters.values() if known.alias == cluster)
         if len(named) > 1:
             raise AmbiguousCluster(cluster, ", ".join(named))
-        found = named[0] if named else cluster_of_member(cluster, self._topology.instances)
-        if not found:
+        cluster_id = named[0] if named else cluster_of_member(cluster, self._topology.instances)
+        if not cluster_id:
             raise ClusterUnknown(cluster)
-        return found
+        return cluster_id
 
     def snapshot(self, cluster: str = "") -> TopologySnapshot:
         """Return the current topology of one cluster (id or exact alias) or of all (empty).

@@ -155,11 +155,11 @@ class Classifier:
         key, now_ns = result.key, result.finished_ns
         if key in self._probe_calls or now_ns < self._paused_ns.get(key, 0):
             return
-        queries = self._classifiers.often() if result.outcome.channels else {}
+        queries = self._classifiers.dynamic_queries() if result.outcome.channels else {}
         period_ns = int(self._settings.full_probe_period.total_seconds() * 1e9)
         due = key not in self._asked_ns or now_ns - self._asked_ns[key] >= period_ns
         if due:
-            queries |= self._classifiers.rarely()
+            queries |= self._classifiers.static_queries()
         if queries:
             self._probe_calls.add(key)
             self._tasks.create_task(guarded(self._ask(key, queries, now_ns if due else None), str(key)))

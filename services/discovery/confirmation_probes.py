@@ -204,10 +204,10 @@ class ConfirmationProbes:
     async def _burst(self, running: _Running) -> None:
         async with asyncio.TaskGroup() as targets:
             for target in sorted(running.targets):
-                targets.create_task(self._burst_upon(target, running))
+                targets.create_task(self._probe_repeatedly(target, running))
         self._complete(running)  # No target is left to probe.
 
-    async def _burst_upon(self, target: InstanceKey, running: _Running) -> None:
+    async def _probe_repeatedly(self, target: InstanceKey, running: _Running) -> None:
         for probed in range(1, 1000):
             await asyncio.wait((self._probe(target, running.rank),))
             self._end_when_over(running)

@@ -93,7 +93,7 @@ def status_to_proto(status: Status) -> pb.GetDiscoveryStatusResponse:
     return message
 
 
-def problems_to_proto(found: Iterable[tuple[Instance, list[tuple[Problem, str]]]]) -> list[pb.InstanceProblem]:
+def problems_to_proto(entries: Iterable[tuple[Instance, list[tuple[Problem, str]]]]) -> list[pb.InstanceProblem]:
     """Return instances with their problems and descriptions as messages."""
     return [
         pb.InstanceProblem(
@@ -102,7 +102,7 @@ def problems_to_proto(found: Iterable[tuple[Instance, list[tuple[Problem, str]]]
             problem=problem_to_proto(problem),
             text=text,
         )
-        for instance, problems in found
+        for instance, problems in entries
         for problem, text in problems
     ]
 

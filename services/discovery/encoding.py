@@ -191,7 +191,7 @@ def _deltas(delta: Delta, encoded: EncodedInstances) -> Iterator[bytes]:
     whole = [delta.changed[key] for key in delta.changed if key not in delta.moved]
     rest = pb.TopologyDelta(
         removed_instances=endpoints_to_proto(delta.removed),
-        changed_clusters=[cluster_to_proto(each) for each in delta.changed_clusters.values()],
+        changed_clusters=[cluster_to_proto(cluster) for cluster in delta.changed_clusters.values()],
         removed_cluster_ids=sorted(delta.removed_clusters),
     ).SerializeToString()
     if not whole and not rest:

@@ -84,4 +84,4 @@ async def _keep(
 def changed_in(records: Iterable[pb.RecoveryRecord]) -> frozenset[InstanceKey]:
     """Return the servers on which these recoveries executed steps."""
     named = {step.instance for record in records for step in record.steps if step.instance}
-    return frozenset(InstanceKey.parse(each) for each in named)
+    return frozenset(InstanceKey.parse(name) for name in named)

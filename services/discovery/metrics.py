@@ -25,8 +25,8 @@ def make_gauges(meter: Meter, app: DiscoveryApp, server_limit: int) -> None:
     """
 
     def servers() -> list[Instance]:
-        found = app.instances()
-        return found if len(found) <= server_limit else []
+        instances = app.instances()
+        return instances if len(instances) <= server_limit else []
 
     def add(name: str, description: str, read: Callable[[], Values]) -> None:
         add_gauge(meter, PREFIX + name, description, read)
@@ -42,23 +42,25 @@ def make_gauges(meter: Meter, app: DiscoveryApp, server_limit: int) -> None:
 
 def _states(app: DiscoveryApp) -> Values:
     counts = Counter({"up": 0, "down": 0, "outdated": 0})
-    for each in app.instances():
-        reading = each.reading
+    for instance in app.instances():
+        reading = instance.reading
         counts["up" if reading.last_check_valid else "outdated" if reading.outdated else "down"] += 1
     return [Observation(count, {"state": state}) for state, count in counts.items()]
 
 
 def _failures(app: DiscoveryApp) -> Values:
     kinds = Counter(
-        each.reading.failure_kind.value
-        for each in app.instances()
-        if each.reading.failure_kind is not None and each.reading.has_failed
+        instance.reading.failure_kind.value
+        for instance in app.instances()
+        if instance.reading.failure_kind is not None and instance.reading.has_failed
     )
     return [Observation(count, {"reason": kind}) for kind, count in sorted(kinds.items())]
 
 
 def _latencies(app: DiscoveryApp) -> Values:
-    known = sorted(each.reading.latency.total_seconds() for each in app.instances() if each.reading.latency is not None)
+    known = sorted(
+        instance.reading.latency.total_seconds() for instance in app.instances() if instance.reading.latency is not None
+    )
     if not known:
         return []
     return [Observation(known[int(share * (len(known) - 1))], {"quantile": str(share)}) for share in (0.5, 0.99)]
@@ -77,10 +79,10 @@ def _up(instance: Instance) -> Observation:
 
 
 def _lags(instances: Iterable[Instance]) -> Values:
-    for each in instances:
-        for channel in each.channels_in_use:
-            if channel.lag is not None and each.reading.last_check_valid:
-                yield Observation(channel.lag.total_seconds(), {**_names(each), "channel": channel.name})
+    for instance in instances:
+        for channel in instance.channels_in_use:
+            if channel.lag is not None and instance.reading.last_check_valid:
+                yield Observation(channel.lag.total_seconds(), {**_names(instance), "channel": channel.name})
 
 
 def _names(instance: Instance) -> dict[str, str]:

@@ -26,7 +26,7 @@ class OwnHost:
     """The genuine database servers on this host: another user may listen at a port, too."""
 
     def __init__(self, kept_s: float = _KEPT_S) -> None:
-        addresses = {each.address for found in psutil.net_if_addrs().values() for each in found}
+        addresses = {address.address for addresses in psutil.net_if_addrs().values() for address in addresses}
         self._names = {"localhost", socket.gethostname().lower(), *addresses}
         self._servers: frozenset[tuple[str, int]] = frozenset()
         self._kept_s = kept_s

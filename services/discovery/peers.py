@@ -45,20 +45,20 @@ class PeersInterceptor(HandlerInterceptor):
     def wrap(self, handler: Any, method: str) -> Any:
         if method.rpartition("/")[2] not in _TOLD:
             return handler
-        return handler._replace(unary_unary=self._telling(handler.unary_unary, method))
+        return handler._replace(unary_unary=self._broadcasting(handler.unary_unary, method))
 
-    def _telling(self, behaviour: Callable[..., Awaitable[Any]], method: str) -> Callable[..., Awaitable[Any]]:
+    def _broadcasting(self, behaviour: Callable[..., Awaitable[Any]], method: str) -> Callable[..., Awaitable[Any]]:
         async def call(request: Any, context: Any) -> Any:
             response = await behaviour(request, context)
             if NEVER in tuple(context.invocation_metadata() or ()):
                 return response
-            told = request.SerializeToString()
-            await asyncio.gather(*(self._tell(endpoint, method, told) for endpoint in self._peers))
+            payload = request.SerializeToString()
+            await asyncio.gather(*(self._send(endpoint, method, payload) for endpoint in self._peers))
             return response
 
         return call
 
-    async def _tell(self, endpoint: str, method: str, request: bytes) -> None:
+    async def _send(self, endpoint: str, method: str, request: bytes) -> None:
         call: Any = self._peers[endpoint].unary_unary(method)
         try:
             await call(request, timeout=_WITHIN_S, metadata=(NEVER, *forwarded_caller()))
@@ -81,11 +81,16 @@ async def learn(remembered: Remembered, peers: Mapping[str, grpc.aio.Channel]) -
     """
     answers = await asyncio.gather(*(_known_at(endpoint, channel) for endpoint, channel in peers.items()))
     parts = [part for answer in answers for part in answer]
-    instances = {key_from_proto(each.endpoint): each for part in parts for each in part.instances}
+    instances = {key_from_proto(instance.endpoint): instance for part in parts for instance in part.instances}
     for own in remembered.instances:  # Usually all of them: only the rest is decoded.
         instances.pop(own.key, None)
     # An alias from the registry is not the original name of the cluster.
-    aliases = {each.cluster_id: each.alias for part in parts for each in part.clusters if not each.alias_from_registry}
+    aliases = {
+        cluster.cluster_id: cluster.alias
+        for part in parts
+        for cluster in part.clusters
+        if not cluster.alias_from_registry
+    }
     return Remembered(
         (*remembered.instances, *map(instance_from_proto, instances.values())), {**aliases, **remembered.aliases}
     )

@@ -90,7 +90,7 @@ class Poller:
             write_probing: Notified of every probe; None = there are no write probes.
             filters: Endpoints that are ignored; None = none.
         """
-        self._beside = [each for each in (classifying, write_probing) if each is not None]
+        self._background_tasks = [task for task in (classifying, write_probing) if task is not None]
         self._frontier = Frontier(topology, filters or IgnoreFilters(), settings.seed_keys, log_refused)
         self._settings = settings
         self._clock = clock
@@ -216,14 +216,14 @@ class Poller:
     def _add(self, key: InstanceKey, now_ns: int) -> None:
         self._frontier.add(key)
         self._schedule.at(key, now_ns)
-        self._wake_in_time()
+        self._wake_if_due()
 
     @property
     def _room(self) -> int:
         """Number of routine probes of replicas that may start now; before the service is ready, nothing is urgent."""
         return (MOST_ROUTINE if self._ready.is_set() else 4 * MOST_ROUTINE) - len(self._routine)
 
-    def _wake_in_time(self) -> None:
+    def _wake_if_due(self) -> None:
         """Wake the loop if an instance is due before its next planned wake-up."""
         next_ns = self._schedule.next_due_ns(room=self._room > 0)
         if next_ns is not None and (self._wake_ns is None or next_ns < self._wake_ns - TOGETHER_NS):
@@ -237,18 +237,18 @@ class Poller:
         self._probe_calls.forget(key)
         self._without_place.discard(key)
         self._bursts.forget(key)
-        for each in self._beside:
-            each.forget(key)
+        for task in self._background_tasks:
+            task.forget(key)
         if self._prober is not None:
             self._prober.forget(key)
 
-    def try_out(self, key: InstanceKey) -> None:
+    def request_endpoint(self, key: InstanceKey) -> None:
         """Accept results of an endpoint even if it is unknown or was forgotten.
 
         Raises:
             EndpointIgnored: A filter forbids it.
         """
-        self._frontier.try_out(key)  # Not scheduled: routine probes drop endpoints without references.
+        self._frontier.request_endpoint(key)  # Not scheduled: routine probes drop endpoints without references.
 
     def add(self, key: InstanceKey) -> None:
         """Start to probe an endpoint that an operator requested, until it is dropped.
@@ -273,10 +273,10 @@ class Poller:
         self._frontier.dismiss(key)
         others = self._topology.endpoints.others(key)
         self._publisher.publish(self._merger.forget(key, self._clock.utc_now()), urgent=True)
-        for each in (key, *others):
-            self._frontier.forget(each, now_ns + int(3 * self._settings.poll.total_seconds() * _NS))
-            self._drop_unseen(each)
-            self._first_round.discard(each)
+        for endpoint in (key, *others):
+            self._frontier.forget(endpoint, now_ns + int(3 * self._settings.poll.total_seconds() * _NS))
+            self._drop_unseen(endpoint)
+            self._first_round.discard(endpoint)
         self._check_ready()
 
     # Probing.
@@ -329,7 +329,7 @@ class Poller:
                 log.warning("discovery.pool_full", extra=fields)
             if self.is_followed(key):
                 self._schedule.at(key, self._clock.boottime_ns() + DEAD_POLL_FIRST_NS)
-                self._wake_in_time()
+                self._wake_if_due()
             return None
         finally:
             del self._running[key]
@@ -342,7 +342,7 @@ class Poller:
         finally:
             self._first_round.discard(key)
             self._check_ready()
-            self._wake_in_time()
+            self._wake_if_due()
         return result
 
     def _note_long(self, key: InstanceKey) -> None:
@@ -351,7 +351,7 @@ class Poller:
         Their silence is measured from the first probe that shows no progress, so an early probe detects it sooner.
         """
         self._routine.discard(key)
-        self._wake_in_time()
+        self._wake_if_due()
         if key not in self._probe_calls.failures:
             for replica in self._topology.replicas(key):
                 if replica.flavor is Flavor.MARIADB:
@@ -375,7 +375,7 @@ class Poller:
 
     def _absorb(self, result: ProbeResult, *, asked: bool = False) -> None:
         """Apply a result; `asked`: the instance does not respond at its other endpoints either."""
-        key, result = result.key, self._as_confirmed(self._merger.understood(result))
+        key, result = result.key, self._as_confirmed(self._merger.with_main_endpoints(result))
         if not self.is_followed(key):  # Forgotten during the probe or its wait for a slot.
             if self._prober is not None:
                 self._prober.forget(key)
@@ -391,7 +391,7 @@ class Poller:
         if not known and isinstance(result.outcome, Instance) and self._refuse_unexpected(result.outcome, result):
             return
         self._note_outcome(result)
-        if known or self._is_worth_knowing(result):
+        if known or self._should_track(result):
             self._frontier.settle(key)
             result, delta = self._apply(result)
             for gone in delta.removed:
@@ -404,8 +404,8 @@ class Poller:
             self._publisher.publish(delta, urgent=urgent)
             self._follow(self._topology.instances[key], result)
             self._bursts.note(result)
-            for each in self._beside:
-                each.note(result)
+            for task in self._background_tasks:
+                task.note(result)
             for suspect, cause in sorted(suspects(old, self._topology.instances[key]).items()):
                 self.suspect(suspect, cause)
 
@@ -423,23 +423,23 @@ class Poller:
 
     async def _probe_other_endpoints(self, failed: ProbeResult, others: Iterable[InstanceKey]) -> None:
         """Apply the failure of an instance only if it does not respond at its other endpoints either."""
-        answers = await asyncio.gather(*(self._bursts.read_after(each, failed.finished_ns) for each in others))
+        answers = await asyncio.gather(*(self._bursts.read_after(endpoint, failed.finished_ns) for endpoint in others))
         known = self._topology.instances.get(failed.key)
-        answer = next((each for each in answers if each is not None and is_from(each, known)), None)
+        answer = next((answer for answer in answers if answer is not None and is_from(answer, known)), None)
         if answer is None or failed.key not in self._topology.instances:
             self._absorb(failed, asked=True)
             return
         self._note_outcome(failed)
-        answer = self._merger.understood(answer)
+        answer = self._merger.with_main_endpoints(answer)
         self._publisher.publish(self._merger.apply_elsewhere(failed.key, answer), urgent=True)
 
-    def _refuse_unexpected(self, found: Instance, result: ProbeResult) -> bool:
+    def _refuse_unexpected(self, probed: Instance, result: ProbeResult) -> bool:
         """Drop a server that is unexpected or filtered; return whether it was."""
-        if not self._frontier.is_unexpected(found):
+        if not self._frontier.is_unexpected(probed):
             return False
         again_ns = result.finished_ns + int(self._settings.full_probe_period.total_seconds() * _NS)
-        self._frontier.forget(found.key, again_ns)
-        self._drop_unseen(found.key)
+        self._frontier.forget(probed.key, again_ns)
+        self._drop_unseen(probed.key)
         return True
 
     def _apply(self, result: ProbeResult) -> tuple[ProbeResult, Delta]:
@@ -463,9 +463,9 @@ class Poller:
             self._schedule.note_begin(key, result.started_ns)
         chance = random.random()  # noqa: S311  Jitter needs no secure random numbers.
         self._schedule.after_probe(key, result.finished_ns, answered=answered, chance=chance, primary=primary)
-        self._wake_in_time()
+        self._wake_if_due()
 
-    def _is_worth_knowing(self, result: ProbeResult) -> bool:
+    def _should_track(self, result: ProbeResult) -> bool:
         """Return whether an endpoint becomes known: it responded, or a replica reports it as its source."""
         return isinstance(result.outcome, Instance) or bool(self._topology.replicas(result.key))
 
@@ -480,5 +480,5 @@ class Poller:
     def _check_ready(self) -> None:
         if not self._first_round and not self._ready.is_set():
             self._schedule.note_started(self._clock.boottime_ns())
-            self._wake_in_time()
+            self._wake_if_due()
             self._ready.set()

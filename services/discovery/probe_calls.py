@@ -111,9 +111,9 @@ class ProbeCalls:
         """Start the timers that report a probe as slow and as hanging; the caller cancels them when the probe ends."""
         loop = asyncio.get_running_loop()
 
-        def tell(told: Callable[[InstanceKey], None]) -> None:
+        def tell(callback: Callable[[InstanceKey], None]) -> None:
             # If the event loop is late, the response may already be there: then it is processed first.
-            timers.append(loop.call_soon(told, key))
+            timers.append(loop.call_soon(callback, key))
 
         timers.append(loop.call_later(HANGING_AFTER_S - LONG_S, tell, self._on_hanging))
         timers.append(loop.call_later(self._settings.slow_after.total_seconds() - LONG_S, tell, self._on_slow))

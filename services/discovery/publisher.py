@@ -83,7 +83,7 @@ class Publisher:
         """
         if not delta:
             return
-        clusters = {each.cluster_id for each in chain(delta.changed.values(), delta.renewed.values())}
+        clusters = {instance.cluster_id for instance in chain(delta.changed.values(), delta.renewed.values())}
         quiet = delta.is_quiet and not delta.changed_clusters and self._held.can_wait(delta)
         if quiet and all(map(self._topology.is_healthy, clusters)):
             self._held.hold(delta)

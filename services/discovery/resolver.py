@@ -74,8 +74,8 @@ class SystemResolver:
 
 def _ask(host: str) -> LookupResult:
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
+        address_infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
     except (OSError, UnicodeError) as error:
         return LookupResult(problem=getattr(error, "strerror", None) or str(error))
-    canonical = next((name for *_, name, _ in found if name), "")
-    return LookupResult(tuple(sorted({str(address[0]) for *_, address in found})), canonical)
+    canonical = next((name for *_, name, _ in address_infos if name), "")
+    return LookupResult(tuple(sorted({str(address[0]) for *_, address in address_infos})), canonical)

@@ -89,19 +89,19 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         self._inspection = inspection
         self._past = past
         self._resolver = resolver
-        self._made: dict[tuple[bool, bool], tuple[Revised, list[bytes]]] = {}
+        self._message_cache: dict[tuple[bool, bool], tuple[Revised, list[bytes]]] = {}
         self._encoded = EncodedInstances()
 
     async def Discover(self, request: pb.DiscoverRequest, context: Context) -> pb.DiscoverResponse:
         """Probe a server and all servers reachable from it."""
-        instance, found = await self._app.discover(key_from_request(request.endpoint, "endpoint"))
-        return pb.DiscoverResponse(instance=instance_to_proto(instance), found=convert.endpoints_to_proto(found))
+        instance, discovered = await self._app.discover(key_from_request(request.endpoint, "endpoint"))
+        return pb.DiscoverResponse(instance=instance_to_proto(instance), found=convert.endpoints_to_proto(discovered))
 
     async def DiscoverMany(self, request: pb.DiscoverManyRequest, context: Context) -> pb.DiscoverManyResponse:
         """Schedule probes of many servers."""
         if len(request.endpoints) > MOST_ENDPOINTS:
             raise InvalidField("endpoints", f"are more than {MOST_ENDPOINTS}: use several requests")
-        keys = [key_from_request(each, f"endpoints[{place}]") for place, each in enumerate(request.endpoints)]
+        keys = [key_from_request(endpoint, f"endpoints[{place}]") for place, endpoint in enumerate(request.endpoints)]
         accepted, refused = self._app.discover_many(keys)
         return pb.DiscoverManyResponse(accepted_count=accepted, refused=refused_to_proto(refused))
 
@@ -127,13 +127,13 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def ListInstances(self, request: pb.ListInstancesRequest, context: Context) -> pb.ListInstancesResponse:
         """Return one page of instances."""
-        found = self._app.instances(
+        instances = self._app.instances(
             request.cluster or request.filter.cluster,
             only_problems=request.only_problems,
             wanted=filter_from_proto(request.filter),
         )
         page, next_token = page_of(
-            found, lambda instance: _key_order(instance.key), request.page_size, request.page_token
+            instances, lambda instance: _key_order(instance.key), request.page_size, request.page_token
         )
         return pb.ListInstancesResponse(instances=list(map(instance_to_proto, page)), next_page_token=next_token)
 
@@ -143,8 +143,10 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def ListProblems(self, request: pb.ListProblemsRequest, context: Context) -> pb.ListProblemsResponse:
         """Return one page of problems."""
-        found = self._app.problems(request.filter.cluster, filter_from_proto(request.filter))
-        page, next_token = page_of(found, lambda each: _key_order(each[0].key), request.page_size, request.page_token)
+        entries = self._app.problems(request.filter.cluster, filter_from_proto(request.filter))
+        page, next_token = page_of(
+            entries, lambda entry: _key_order(entry[0].key), request.page_size, request.page_token
+        )
         return pb.ListProblemsResponse(problems=problems_to_proto(page), next_page_token=next_token)
 
     async def Resolve(self, request: pb.ResolveRequest, context: Context) -> pb.ResolveResponse:
@@ -179,11 +181,11 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
             before_number=_number_of(request.page_token),
             limit=size + 1,
         )
-        found, oldest = await self._past.events(query)
-        page = found[:size]
+        events, oldest = await self._past.events(query)
+        page = events[:size]
         return pb.ListHistoryResponse(
             events=[convert.event_to_proto(event) for _, event in page],
-            next_page_token=format_token((page[-1][0],)) if len(found) > size else "",
+            next_page_token=format_token((page[-1][0],)) if len(events) > size else "",
             oldest_time=time_to_proto(oldest),
         )
 
@@ -264,8 +266,8 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     def _messages(self, revised: Revised, request: pb.WatchTopologyRequest) -> Iterable[bytes]:
         """Return the messages of a change, encoded once for all clients that use the same format."""
         accepted = (request.separate_readings, request.separate_readings and request.separate_positions)
-        made = self._made.get(accepted)
-        if made is None or made[0] is not revised:
+        cached = self._message_cache.get(accepted)
+        if cached is None or cached[0] is not revised:
             messages = change_in_parts(
                 revised, self._app.staleness, self._encoded, with_readings=accepted[0], with_positions=accepted[1]
             )
@@ -273,8 +275,8 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
                 return (
                     messages  # The missed changes of one client: not shared, and too large to encode without a pause.
                 )
-            made = self._made[accepted] = (revised, list(messages))
-        return made[1]
+            cached = self._message_cache[accepted] = (revised, list(messages))
+        return cached[1]
 
 
 def _number_of(page_token: str) -> int | None:

@@ -177,7 +177,7 @@ class DiscoverySettings(MysqlAccess):
     applies."""
 
     @model_validator(mode="after")
-    def _times_make_sense(self) -> Self:
+    def _check_durations(self) -> Self:
         for name in (
             "poll",
             "primary_poll",

@@ -197,7 +197,9 @@ class SqlStore:
             SQLAlchemyError: Nothing was written.
         """
         with self._engine.begin() as connection:
-            if gone := [{"host": key.host, "port": key.port} for key, each in instances.items() if each is None]:
+            if gone := [
+                {"host": key.host, "port": key.port} for key, instance in instances.items() if instance is None
+            ]:
                 connection.execute(_DELETE, gone)
             if rows := [_row(instance) for instance in instances.values() if instance is not None]:
                 connection.execute(_REPLACE, rows)
@@ -254,7 +256,7 @@ class SqlStore:
 def _row(instance: Instance) -> dict[str, object]:
     state = instance_to_bytes(instance)
     if len(state) > _LARGEST_STATE:  # One row that the database refuses would keep all others from being written.
-        channels = tuple(altered(each, received_gtid_set="") for each in instance.channels)
+        channels = tuple(altered(channel, received_gtid_set="") for channel in instance.channels)
         state = instance_to_bytes(altered(instance, executed_gtid_set="", purged_gtid_set="", channels=channels))
     return {
         "host": instance.key.host,

@@ -111,9 +111,9 @@ class Gateway:
         if request.path.startswith(PREFIX):
             presented.set(shown)
             return await self._orchestrator.answer(request, caller.name)
-        found = await self._routing.answer(request)
-        if found is not None:
-            return found
+        response = await self._routing.answer(request)
+        if response is not None:
+            return response
         if request.path == metrics.PATH:
             return await metrics.metrics_of(self._metrics_sources)
         if request.path == FEED:

@@ -74,7 +74,7 @@ class Authentication:
         token = token.strip() if scheme.lower() == "bearer" else ""
         identity = await self._identity(connection)
         if identity is not None and identity.name in self._settings.trusted_proxies:
-            identity = self._vouched(request.headers)
+            identity = self._proxy_identity(request.headers)
         elif identity is not None and identity.own and any(name in request.headers for name in _VIA):
             identity = _RELAYED
         if identity is None and not token:
@@ -89,7 +89,7 @@ class Authentication:
             return ANONYMOUS
         return await self._loopback.of(f"ip:{connection.client}", connection.is_open)
 
-    def _vouched(self, headers: Mapping[str, str]) -> Identity:
+    def _proxy_identity(self, headers: Mapping[str, str]) -> Identity:
         user = headers.get(self._user_header, "")
         if not user:
             raise Unauthenticated(f"the proxy did not identify the user: the header {self._user_header} is missing")

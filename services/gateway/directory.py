@@ -131,20 +131,27 @@ class DirectoryFollower:
 
     def _take(self, changed: Any) -> None:
         """Apply changed entries. A server may choose the alias of its cluster, so one in use stays with its cluster."""
-        self._by_id |= {each.cluster_id: each for each in changed}
+        self._by_id |= {primary.cluster_id: primary for primary in changed}
         sharing: defaultdict[str, list[str]] = defaultdict(list)
-        for each in self._by_id.values():
-            sharing[each.alias].append(each.cluster_id)
-        holders = {alias: found[0] if len(found) == 1 else self._holders.get(alias) for alias, found in sharing.items()}
-        self._holders = {alias: found for alias, found in holders.items() if alias and found in sharing[alias]}
+        for primary in self._by_id.values():
+            sharing[primary.alias].append(primary.cluster_id)
+        holders = {
+            alias: cluster_ids[0] if len(cluster_ids) == 1 else self._holders.get(alias)
+            for alias, cluster_ids in sharing.items()
+        }
+        self._holders = {
+            alias: cluster_id for alias, cluster_id in holders.items() if alias and cluster_id in sharing[alias]
+        }
         primaries = {
-            each.cluster_id: PublishedPrimary(each.alias, f"{each.endpoint.host}:{each.endpoint.port}", each.epoch)
-            for each in self._by_id.values()
+            primary.cluster_id: PublishedPrimary(
+                primary.alias, f"{primary.endpoint.host}:{primary.endpoint.port}", primary.epoch
+            )
+            for primary in self._by_id.values()
         }
         self._by_name = {alias: primaries[holder] for alias, holder in self._holders.items()} | primaries
-        self._tell_change()
+        self._notify_change()
 
-    def _tell_change(self) -> None:
+    def _notify_change(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
@@ -158,7 +165,7 @@ class DirectoryFollower:
                     known[record.recovery_id] = plain(record.failed_instance), recovery.epoch
             if known != self._replaced:
                 self._replaced = dict(known)
-                self._tell_change()
+                self._notify_change()
 
     async def _follow_leader(self) -> None:
         try:

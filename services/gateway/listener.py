@@ -73,7 +73,7 @@ class _Protocol(H11Protocol):
         self._slow = self.loop.call_later(self._request_s, transport.abort)
         host = self.client and self.client[0]
         others: set[Any] = set(self.connections)
-        if sum(each.client is not None and each.client[0] == host for each in others) > _MOST_OF_HOST:
+        if sum(other.client is not None and other.client[0] == host for other in others) > _MOST_OF_HOST:
             transport.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -169,9 +169,9 @@ def tls_context(settings: ServiceSettings) -> ssl.SSLContext:
         if time.monotonic() - looked_at >= _LOOK_S:
             looked_at = time.monotonic()
             try:
-                found = _changes(files)
-                if found != present:
-                    present, context = found, _read(files)
+                latest = _changes(files)
+                if latest != present:
+                    present, context = latest, _read(files)
                     log.info("tls.read")
             except (OSError, ssl.SSLError) as error:
                 log.error("tls.unusable", extra={"problem": str(error)})

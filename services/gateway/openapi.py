@@ -62,14 +62,14 @@ def document(methods: Mapping[str, Method]) -> bytes:
 
 def _operation(method: Method, comments: Mapping[str, str]) -> dict[str, Any]:
     service, _, name = method.path.lstrip("/").rpartition("/")
-    said = comments.get(f"{service}.{name}", "")
+    comment = comments.get(f"{service}.{name}", "")
     response = _reference(method.response.DESCRIPTOR)
     media = "application/x-ndjson" if method.streams else "application/json"
     return {
         "operationId": f"{service.rpartition('.')[2]}_{name}",
         "tags": [service],
-        "summary": said.partition(". ")[0],
-        "description": f"{said} Needs the role {method.role.word}.{' One line for each message.' * method.streams}",
+        "summary": comment.partition(". ")[0],
+        "description": f"{comment} Needs the role {method.role.word}.{' One line for each message.' * method.streams}",
         "requestBody": {"content": {"application/json": {"schema": _reference(method.request.DESCRIPTOR)}}},
         "responses": {
             "200": {"description": "The response.", "content": {media: {"schema": response}}},
@@ -113,8 +113,11 @@ def _add(schemas: dict[str, Any], kind: Any, comments: Mapping[str, str]) -> Non
         "additionalProperties": False,
     }
     for field in kind.fields:
-        said = comments.get(f"{kind.full_name}.{field.name}", "")
-        properties[field.json_name] = {**_field(schemas, field, comments), **({"description": said} if said else {})}
+        comment = comments.get(f"{kind.full_name}.{field.name}", "")
+        properties[field.json_name] = {
+            **_field(schemas, field, comments),
+            **({"description": comment} if comment else {}),
+        }
 
 
 def _field(schemas: dict[str, Any], field: Any, comments: Mapping[str, str]) -> dict[str, Any]:
@@ -130,13 +133,14 @@ def _single(schemas: dict[str, Any], field: Any, comments: Mapping[str, str]) ->
         _add(schemas, field.message_type, comments)
         return _reference(field.message_type)
     if field.enum_type is not None:
-        said = [
-            f"{each.name}: {comments.get(f'{field.enum_type.full_name}.{each.name}', '')}" for each in _values(field)
+        descriptions = [
+            f"{enum_value.name}: {comments.get(f'{field.enum_type.full_name}.{enum_value.name}', '')}"
+            for enum_value in _values(field)
         ]
         schemas[field.enum_type.full_name] = {
             "type": "string",
-            "enum": [each.name for each in _values(field)],
-            "description": "\n".join(said),
+            "enum": [enum_value.name for enum_value in _values(field)],
+            "description": "\n".join(descriptions),
         }
         return _reference(field.enum_type)
     if field.type == FieldDescriptor.TYPE_BYTES:
@@ -151,21 +155,21 @@ def _values(field: Any) -> list[Any]:
 def _comments(package: str) -> dict[str, str]:
     """Return the comments of all declarations in the proto files of a package, by full name."""
     files = [file for file in resources.files(package).iterdir() if file.name.endswith(".proto")]
-    return {name: said for file in files for name, said in _declared(package, file.read_text(encoding="utf-8"))}
+    return {name: comment for file in files for name, comment in _declared(package, file.read_text(encoding="utf-8"))}
 
 
 def _declared(package: str, text: str) -> Iterator[tuple[str, str]]:
     """Yield the full name and the comment of each declaration; the linted files have one declaration per line."""
-    scopes, said = [package], []
+    scopes, comment_lines = [package], []
     for line in map(str.strip, text.splitlines()):
         if line.startswith(_COMMENT):
-            said.append(line.removeprefix(_COMMENT).strip())
+            comment_lines.append(line.removeprefix(_COMMENT).strip())
             continue
-        found = _DECLARATION.match(line) or re.match(r"()(\w+) = \d+", line)
-        name = "" if found is None else found[1] or found[2]
-        if name and said:
-            yield ".".join((*filter(None, scopes), name)), " ".join(said)
-        said = []
+        declaration = _DECLARATION.match(line) or re.match(r"()(\w+) = \d+", line)
+        name = "" if declaration is None else declaration[1] or declaration[2]
+        if name and comment_lines:
+            yield ".".join((*filter(None, scopes), name)), " ".join(comment_lines)
+        comment_lines = []
         if line.endswith("{"):
             scopes.append("" if line.startswith("oneof") else name)
         elif line.startswith("}"):

@@ -130,9 +130,11 @@ class Replicas:
     async def _read(self, cluster: str, known: _Known) -> None:
         request = pb.ListInstancesRequest(cluster=cluster, page_size=_MOST_INSTANCES)
         try:
-            found: Any = await self._stub.ListInstances(request, timeout=_TIMEOUT_S)
+            response: Any = await self._stub.ListInstances(request, timeout=_TIMEOUT_S)
             known.replicas = {
-                f"{each.endpoint.host}:{each.endpoint.port}": each for each in found.instances if each.channels
+                f"{instance.endpoint.host}:{instance.endpoint.port}": instance
+                for instance in response.instances
+                if instance.channels
             }
             known.problem = ""
         except grpc.aio.AioRpcError as error:

@@ -205,7 +205,7 @@ def connect_error(error: Exception) -> ConnectError:
         status = rpc_status.from_call(error)  # type: ignore[arg-type]  # AioRpcError has the required methods.
     except ValueError:
         status = None
-    details = () if status is None else tuple(_Detail(each.type_url, each.value) for each in status.details)
+    details = () if status is None else tuple(_Detail(detail.type_url, detail.value) for detail in status.details)
     return ConnectError(code, error.details() or "", details)
 
 
@@ -214,7 +214,7 @@ def status_of(error: ConnectError) -> int:
 
 
 def error_json(error: ConnectError) -> dict[str, Any]:
-    details = [_detail_json(each) for each in error.details]
+    details = [_detail_json(detail) for detail in error.details]
     return {"code": error.code.value, "message": error.message, **({"details": details} if details else {})}
 
 
@@ -273,7 +273,7 @@ class Rpcs(ConnectASGIApplication[Calls]):
         if kind.partition(b";")[0] == _FORM:
             kind = JSON.encode()
         # Other headers, such as the user name that a proxy sends, are not passed on.
-        headers = [each for each in scope["headers"] if each[0] != b"content-type" and each[1].isascii()]
+        headers = [header for header in scope["headers"] if header[0] != b"content-type" and header[1].isascii()]
         scope = {**scope, "headers": [*headers, (b"content-type", kind)]}
         if method is not None and method.streams and scope["method"] == "POST" and kind.startswith(JSON.encode()):
             await self._send_lines(method, scope, receive, send)

@@ -55,7 +55,7 @@ class RecordedStore:
         for transaction in transactions(writes):
             self._store.write(merge_writes(transaction))
         if self._rng.random() < TIDY_CHANCE:
-            self._store.tidy(idle=True)
+            self._store.maintain(idle=True)
 
     def lose_power(self, transaction: Sequence[StoreWrite]) -> None:
         """Let the power go while a transaction is written, or, without one, while the database is tidied up."""
@@ -65,7 +65,7 @@ class RecordedStore:
         if transaction:
             self._store.write(merge_writes(transaction))
         else:
-            self._store.tidy(idle=True)
+            self._store.maintain(idle=True)
         self._cut_off = None
         end = self._rng.randint(0, len(calls))
         acknowledged = calls[end - 1][1] if end else before

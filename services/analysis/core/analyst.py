@@ -85,11 +85,11 @@ class Analyst:
                 if not updates:
                     return None
                 known = self._view.instances
-                changed = [renewed(known[each.key], each) for each in updates if each.key in known]
+                changed = [renewed(known[update.key], update) for update in updates if update.key in known]
                 touched = set(filter(self._depends_on_positions, self._view.renew(changed)))
                 for instance in changed:
                     self._note(instance)
-                self._reviewer.note_moved(each.key for each in updates if each.positions is not None)
+                self._reviewer.note_moved(update.key for update in updates if update.positions is not None)
                 return self._judge(touched, now, review=False)
             case TopologySnapshot():
                 clusters = self._view.clusters.keys() | event.clusters.keys()
@@ -120,7 +120,7 @@ class Analyst:
         """Return when `tick` must be called next; None if no finding depends on time."""
         boundary = self._registry_view.next_moment()
         ends = (self._downtime_ends, self._grace_ends, self._wait_ends)
-        moments = (moment for each in ends for moment in each.values())
+        moments = (moment for deadlines in ends for moment in deadlines.values())
         return min((*moments, *(() if boundary is None else (boundary,))), default=None)
 
     def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
@@ -176,10 +176,10 @@ class Analyst:
 
     def take_recoveries(self, recoveries: Sequence[EndedRecovery], now: datetime) -> FindingChanges | None:
         self._reviewer.take_recoveries(recoveries)
-        restarts = [each for each in recoveries if each.consequences is Consequences.RECONNECTED]
-        for each in restarts:
-            self._note_restart(each.failed, each.close_time)
-        return self._judge([each.failed for each in restarts if each.failed in self._findings], now)
+        restarts = [recovery for recovery in recoveries if recovery.consequences is Consequences.RECONNECTED]
+        for recovery in restarts:
+            self._note_restart(recovery.failed, recovery.close_time)
+        return self._judge([recovery.failed for recovery in restarts if recovery.failed in self._findings], now)
 
     @property
     def clusters_due(self) -> int:
@@ -201,7 +201,9 @@ class Analyst:
         return self._changes(changed)
 
     def _kinds(self) -> Mapping[InstanceKey, FindingKind]:
-        return {key: each.kind for key, each in self._findings.items() if each.kind is not FindingKind.NO_PROBLEM}
+        return {
+            key: finding.kind for key, finding in self._findings.items() if finding.kind is not FindingKind.NO_PROBLEM
+        }
 
     def _note_restart(self, key: InstanceKey, time: datetime) -> None:
         self._memory.note_restart(key, time)
@@ -234,7 +236,9 @@ class Analyst:
         """Return all findings and notices, of all clusters or of some."""
         chosen = None if cluster_ids is None else frozenset(cluster_ids)
         held: Iterable[Reported] = (*self._findings.values(), *self._reviewer.notices.all())
-        return tuple(sorted((each for each in held if chosen is None or each.cluster_id in chosen), key=place_of))
+        return tuple(
+            sorted((finding for finding in held if chosen is None or finding.cluster_id in chosen), key=place_of)
+        )
 
     def lost_centers(self, found_at: Iterable[InstanceKey]) -> tuple[Collection[LostCenter], Mapping[InstanceKey, str]]:
         return lost_among(self._view, found_at)
@@ -244,22 +248,22 @@ class Analyst:
 
     def healthy(self, now: datetime) -> tuple[Finding, ...]:
         """Return a finding without a problem for each healthy instance that is analysed, by endpoint."""
-        found = []
+        findings = []
         for key in sorted(self._view.instances.keys() - self._findings.keys()):
             instance = self._view.instances[key]
             if not self._is_analysed(instance):
                 continue
             verdict = self._reach_verdict(instance, now)
             if verdict.clean and not any(why_omitted(verdict)):
-                found.append(self._render(instance, verdict, now))
-        return tuple(found)
+                findings.append(self._render(instance, verdict, now))
+        return tuple(findings)
 
     def notices(self, now: datetime, cluster_ids: Iterable[str] | None = None) -> tuple[Notice, ...]:
         """Return the current notices by cluster, in the order of checks."""
         chosen = sorted(self._view.clusters if cluster_ids is None else cluster_ids)
         judged = self._kinds()
-        found = (self._reviewer.check(each, judged, self._limits, now) for each in chosen)
-        return tuple(notice for notices in found for notice in notices)
+        by_cluster = (self._reviewer.check(cluster_id, judged, self._limits, now) for cluster_id in chosen)
+        return tuple(notice for notices in by_cluster for notice in notices)
 
     def verdict(self, key: InstanceKey, now: datetime) -> Verdict | None:
         """Return the verdict on an instance, even an unreported one; None if it is unknown or not analysed."""
@@ -274,7 +278,7 @@ class Analyst:
 
     def analysed_members(self, cluster_id: str) -> tuple[InstanceKey, ...]:
         """Return the instances of a cluster that are analysed or have a finding, by endpoint."""
-        noticed = {each.instance for each in self._reviewer.notices.of_cluster(cluster_id)}
+        noticed = {notice.instance for notice in self._reviewer.notices.of_cluster(cluster_id)}
         members = self._view.members(cluster_id)
         return tuple(key for key in members if key in noticed or self._is_analysed(self._view.instances[key]))
 
@@ -290,12 +294,12 @@ class Analyst:
         witnesses = witnesses_of(instance, replicas, self._memory, self._limits, now)
         subject = self._registry_view.on(instance, now)
         notices, domain = self._reviewer.notices.of(key), self._view.domain(instance.cluster_id)
-        told = Explanation(finding, subject, witnesses, notices=notices, cluster_domain=domain)
+        explanation = Explanation(finding, subject, witnesses, notices=notices, cluster_domain=domain)
         if not self._is_analysed(instance):
-            return told
+            return explanation
         seen = verdict.instance_facts
         return replace(
-            told,
+            explanation,
             rules=trace(seen),
             warnings=trace_warnings(seen),
             suppressions=(*why_omitted(verdict), *why_skipped(verdict), *why_not_actionable(verdict)),
@@ -330,14 +334,14 @@ class Analyst:
         return is_analysed(instance, self._view.replica_count(instance.key), self._limits)
 
     def _reach_verdict(self, instance: Instance, now: datetime) -> Verdict:
-        replicas = [self._registry_view.on(each, now) for each in self._view.direct_replicas(instance.key)]
+        replicas = [self._registry_view.on(replica, now) for replica in self._view.direct_replicas(instance.key)]
         subject = self._registry_view.on(instance, now)
         replaced = self._view.is_replaced(instance)
         limits = self._cluster_limits.get(instance.cluster_id, self._limits)
         instance_facts = circumstances_of(subject, replicas, self._memory, limits, now, replaced=replaced)
         warnings = warn(instance_facts)
         if replaced:  # It should be read-only.
-            warnings = tuple(each for each in warnings if each is not StructureWarning.READ_ONLY_PRIMARY)
+            warnings = tuple(warning for warning in warnings if warning is not StructureWarning.READ_ONLY_PRIMARY)
         return Verdict(instance_facts, judge(instance_facts), warnings)
 
     def _judge(self, touched: Iterable[InstanceKey], now: datetime, *, review: bool = True) -> FindingChanges | None:
@@ -364,11 +368,11 @@ class Analyst:
         if not keys:
             return None
         self.revision += 1
-        found = {key: self._found_of(key) for key in keys}
-        changed = sorted((each for held in found.values() for each in held), key=place_of)
-        return FindingChanges(self.revision, tuple(changed), tuple(sorted(key for key in keys if not found[key])))
+        findings = {key: self._findings_of(key) for key in keys}
+        changed = sorted((finding for held in findings.values() for finding in held), key=place_of)
+        return FindingChanges(self.revision, tuple(changed), tuple(sorted(key for key in keys if not findings[key])))
 
-    def _found_of(self, key: InstanceKey) -> tuple[Reported, ...]:
+    def _findings_of(self, key: InstanceKey) -> tuple[Reported, ...]:
         finding = self._findings.get(key)
         return (*(() if finding is None else (finding,)), *self._reviewer.notices.of(key))
 
@@ -455,5 +459,5 @@ class Analyst:
         if not kind.actionable:
             return Observation()
         observers = self._peers.observers_of(key, kind, since)
-        all_agree = all(each.standing is ObserverStanding.AGREES for each in observers)
+        all_agree = all(observer.standing is ObserverStanding.AGREES for observer in observers)
         return Observation(observers, waiting=not all_agree and since is not None and now < since + WAIT)

@@ -139,7 +139,7 @@ class Changelog:
         newest = written.changes[-1].number if written.changes else 0
         while self._new and self._new[0].number <= newest:
             self._new.popleft()
-        self._moved = {key: found for key, found in self._moved.items() if written.last.get(key, _NEVER) != found}
+        self._moved = {key: last for key, last in self._moved.items() if written.last.get(key, _NEVER) != last}
 
     def changes(self, cluster_id: str | None, instance: InstanceKey | None) -> tuple[FindingChange, ...]:
         """Return changes, newest first, optionally of one cluster or one instance only."""

@@ -34,12 +34,12 @@ def witnesses_of(
     own = Witness(subject.key, not subject.reading.has_failed, _age(subject, now), "; ".join(_own(subject)))
     others = (
         Witness(
-            each.key,
-            each.reading.succeeded,
-            _age(each, now),
-            "; ".join(_as_replica(each, names, memory, limits)),
+            replica.key,
+            replica.reading.succeeded,
+            _age(replica, now),
+            "; ".join(_as_replica(replica, names, memory, limits)),
         )
-        for each in replicas
+        for replica in replicas
     )
     return (own, *others)
 
@@ -170,14 +170,14 @@ class PeerVerdicts:
         changes, staleness = message.changes, message.staleness
         known = self._peers[peer]
         known.name = message.node or peer
-        touched = {told.instance for told in changes.changed} | set(changes.ended)
+        touched = {verdict.instance for verdict in changes.changed} | set(changes.ended)
         if first:
             touched |= known.verdicts.keys()
             known.verdicts = {}
         for key in changes.ended:
             known.verdicts.pop(key, None)
-        for told in changes.changed:
-            known.verdicts[told.instance] = (told.kind, now - told.held)
+        for verdict in changes.changed:
+            known.verdicts[verdict.instance] = (verdict.kind, now - verdict.held)
         heard = staleness is not None and staleness <= STALE
         if heard is not known.heard:
             known.heard = heard
@@ -201,15 +201,15 @@ class PeerVerdicts:
         Args:
             kind: The verdict of this node, which may be `NO_PROBLEM`.
         """
-        others = [each for each in map(self._peers.get, sorted(self._peers)) if each is not None and each.heard]
-        found = tuple(
-            _observer(each, key, kind)
-            for each in others
-            if key in each.verdicts and _differ(kind, each.verdicts[key][0]) and now - each.verdicts[key][1] >= SETTLED
+        others = [peer for peer in map(self._peers.get, sorted(self._peers)) if peer is not None and peer.heard]
+        observers = tuple(
+            _observer(peer, key, kind)
+            for peer in others
+            if key in peer.verdicts and _differ(kind, peer.verdicts[key][0]) and now - peer.verdicts[key][1] >= SETTLED
         )
-        if not found or now - since < SETTLED:
+        if not observers or now - since < SETTLED:
             return ()
-        return (Observer(self._node, ObserverStanding.AGREES, kind.orchestrator_code, since), *found)
+        return (Observer(self._node, ObserverStanding.AGREES, kind.orchestrator_code, since), *observers)
 
     def instances(self) -> Iterator[InstanceKey]:
         """Yield every instance for which a responding node reports an actionable finding."""

@@ -46,14 +46,14 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
         recoveries: The recoveries of one cluster, oldest first.
     """
     claims: dict[str, Claim] = {}
-    for each in recoveries:
-        server = each.failed_server_uuid or str(each.failed)
-        if each.consequences is Consequences.REJOINED and not each.automatic:
+    for recovery in recoveries:
+        server = recovery.failed_server_uuid or str(recovery.failed)
+        if recovery.consequences is Consequences.REJOINED and not recovery.automatic:
             claims.pop(server, None)
-        elif each.consequences in (Consequences.REPLACED, Consequences.FENCED) and not each.acknowledged:
-            before = claims.get(server, Claim(each.failed))
-            lost, harmless = _joined(before.lost, each.lost), _joined(before.harmless, each.harmless)
-            claims[server] = Claim(each.failed, lost, harmless)
+        elif recovery.consequences in (Consequences.REPLACED, Consequences.FENCED) and not recovery.acknowledged:
+            before = claims.get(server, Claim(recovery.failed))
+            lost, harmless = _joined(before.lost, recovery.lost), _joined(before.harmless, recovery.harmless)
+            claims[server] = Claim(recovery.failed, lost, harmless)
     return claims
 
 
@@ -65,14 +65,16 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
     """Yield each former primary with transactions that the current primary lacks."""
     present = view.primary
     for server, claim in open_claims(view.context.recoveries).items():
-        former = next((each for each in view.in_order() if server in (each.server_uuid, str(each.key))), None)
+        former = next(
+            (instance for instance in view.in_order() if server in (instance.server_uuid, str(instance.key))), None
+        )
         if present is None or (former is not None and former.key == present.key):
             continue
         only_there = None if former is None else alone(former, view)
         lost = _still_lost(claim, only_there, present)
         if lost:
             answers = former is not None and former.reading.last_check_valid
-            yield _told(claim.former if former is None else former.key, lost, present, answers=answers)
+            yield _describe_loss(claim.former if former is None else former.key, lost, present, answers=answers)
 
 
 def alone(instance: Instance, view: ClusterView) -> GtidSet | None:
@@ -106,7 +108,7 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
     return lost.union(only_there.subtract(kind.parse(claim.harmless))) if isinstance(only_there, kind) else lost
 
 
-def _told(former: InstanceKey, lost: GtidSet, present: Instance, *, answers: bool) -> Seen:
+def _describe_loss(former: InstanceKey, lost: GtidSet, present: Instance, *, answers: bool) -> Seen:
     text = str(lost)
     noted = f"primacy acknowledge {former} --comment WHY"
     if not answers:
@@ -119,8 +121,8 @@ def _told(former: InstanceKey, lost: GtidSet, present: Instance, *, answers: boo
             f"and `primacy rejoin {former}`; or accept the loss: {noted}"
         )
     verb = "has" if answers else "had"
-    said = f"it {verb} {lost.count()} transactions that {present.key} lacks, and clients may rely on them"
-    return Seen(former, f"{said}: {_shown(text)}", remedy, text)
+    description = f"it {verb} {lost.count()} transactions that {present.key} lacks, and clients may rely on them"
+    return Seen(former, f"{description}: {_shown(text)}", remedy, text)
 
 
 def _shown(text: str) -> str:
@@ -129,13 +131,13 @@ def _shown(text: str) -> str:
 
 def errant_transactions(view: ClusterView) -> Iterator[Seen]:
     """Yield each server with errant transactions, which its sources or the primary lack; lost ones are left out."""
-    told = {each.instance for each in lost_transactions(view)}
-    for each in view.in_order():
-        found = alone(each, view)
-        errant = str(found or "") or (_errant_by_lineage(each, view) if each.errant_gtid_set else "")
-        if errant and each.key not in told:
-            remedy = f"compare the data, then primacy errant inject {each.key}; or rebuild it"
-            yield Seen(each.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
+    with_losses = {loss.instance for loss in lost_transactions(view)}
+    for instance in view.in_order():
+        extra = alone(instance, view)
+        errant = str(extra or "") or (_errant_by_lineage(instance, view) if instance.errant_gtid_set else "")
+        if errant and instance.key not in with_losses:
+            remedy = f"compare the data, then primacy errant inject {instance.key}; or rebuild it"
+            yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
 
 
 def _errant_by_lineage(instance: Instance, view: ClusterView) -> str:

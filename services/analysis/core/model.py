@@ -59,17 +59,17 @@ class Verdicts:
         return self._held.get(key)
 
     def everything(self, now: datetime) -> VerdictChanges:
-        return VerdictChanges(tuple(self._told(key, now) for key in sorted(self._held)))
+        return VerdictChanges(tuple(self._peer_verdict(key, now) for key in sorted(self._held)))
 
-    def untold(self, now: datetime) -> VerdictChanges | None:
+    def take_changes(self, now: datetime) -> VerdictChanges | None:
         """Return the changes since the last call, or None."""
         if not self._untold:
             return None
         keys, self._untold = sorted(self._untold), set()
-        there = tuple(self._told(key, now) for key in keys if key in self._held)
+        there = tuple(self._peer_verdict(key, now) for key in keys if key in self._held)
         return VerdictChanges(there, tuple(key for key in keys if key not in self._held))
 
-    def _told(self, key: InstanceKey, now: datetime) -> PeerVerdict:
+    def _peer_verdict(self, key: InstanceKey, now: datetime) -> PeerVerdict:
         kind, since = self._held[key]
         return PeerVerdict(key, kind, max(timedelta(), now - since))
 
@@ -102,7 +102,7 @@ class AnalysisLimits:
 
     def ignoring(self, host: str) -> str | None:
         """Return the filter that matches a host name, or None; the port and upper or lower case do not matter."""
-        return next((each for each in self.ignored_hosts if re.search(each, host, re.IGNORECASE)), None)
+        return next((pattern for pattern in self.ignored_hosts if re.search(pattern, host, re.IGNORECASE)), None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,17 +32,22 @@ from services.shared.topology.sources import slow_heartbeat, slow_retry, unfit_b
 
 
 def _several_writable(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        if each.reading.last_check_valid and each.read_only is False and each.sources and not each.co_primary:
-            said = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
-            yield Seen(each.key, said, f"primacy read-only {each.key} on")
+    for instance in view.in_order():
+        if (
+            instance.reading.last_check_valid
+            and instance.read_only is False
+            and instance.sources
+            and not instance.co_primary
+        ):
+            description = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
+            yield Seen(instance.key, description, f"primacy read-only {instance.key} on")
 
 
 def _seen_twice(view: ClusterView) -> Iterator[Seen]:
     by_uuid: defaultdict[str, list[InstanceKey]] = defaultdict(list)
-    for each in view.in_order():
-        if each.server_uuid:
-            by_uuid[each.server_uuid].append(each.key)
+    for instance in view.in_order():
+        if instance.server_uuid:
+            by_uuid[instance.server_uuid].append(instance.key)
     for uuid, keys in by_uuid.items():
         for key in keys[1:]:
             remedy = "give the copy its own server UUID: remove auto.cnf from its data directory, and restart it"
@@ -60,45 +65,47 @@ def _unfit(view: ClusterView) -> Iterator[Seen]:
 
 
 def _no_spare(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        state = each.semi_sync
+    for instance in view.in_order():
+        state = instance.semi_sync
         wanted, clients = state.wait_for_replica_count, state.clients
-        if not each.reading.last_check_valid or state.source_status is not True or not wanted or clients != wanted:
+        if not instance.reading.last_check_valid or state.source_status is not True or not wanted or clients != wanted:
             continue
         how_long = "" if state.timeout is None else f", up to {state.timeout.total_seconds():g} s each"
         yield Seen(
-            each.key,
+            instance.key,
             f"only as many replicas acknowledge as commits wait for ({wanted}): if one fails, commits wait{how_long}",
             "enable semi-synchronous replication on another replica",
         )
 
 
 def _slow_timers(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        slow = [words for channel in each.channels for words in (slow_heartbeat(channel), slow_retry(channel)) if words]
+    for instance in view.in_order():
+        slow = [
+            words for channel in instance.channels for words in (slow_heartbeat(channel), slow_retry(channel)) if words
+        ]
         if slow:
             preflight = f"`primacy preflight {view.name}` has the statements"
             yield Seen(
-                each.key,
+                instance.key,
                 "; ".join(slow),
                 f"set the heartbeat period and the connection retry interval to 1 s; {preflight}",
             )
 
 
 def _partial_partition(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        fed = view.feeds(each.key) if each.reading.has_failed and each.reading.last_seen_time else ()
+    for instance in view.in_order():
+        fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()
         if fed:
-            said = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
+            description = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
             remedy = "check the network between this node and it; `primacy explain` on other nodes shows their findings"
-            yield Seen(each.key, said, remedy)
+            yield Seen(instance.key, description, remedy)
 
 
 def _observers_disagree(view: ClusterView) -> Iterator[Seen]:
     for key, observers in sorted(view.context.disagreements.items()):
-        said = "; ".join(f"{each.node} finds {each.code}" for each in observers)
+        description = "; ".join(f"{observer.node} finds {observer.code}" for observer in observers)
         remedy = "check the network between these nodes and it; until then, no node starts a recovery alone"
-        yield Seen(key, said, remedy)
+        yield Seen(key, description, remedy)
 
 
 WEAKNESSES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
@@ -132,14 +139,14 @@ def check_cluster(
             seen.remedy,
             seen.gtid_set,
             cluster_alias=cluster.alias,
-            downtimed=_is_known_to_people(view.instances.get(seen.instance), context.now),
+            downtimed=_in_operator_downtime(view.instances.get(seen.instance), context.now),
         )
         for kind, check in checks
         for seen in check(view)
     )
 
 
-def _is_known_to_people(instance: Instance | None, now: datetime) -> bool:
+def _in_operator_downtime(instance: Instance | None, now: datetime) -> bool:
     if instance is None or instance.downtime is None:
         return False
     return in_downtime(instance, now) and instance.downtime.by_people
@@ -158,7 +165,7 @@ class Notices:
         return ended
 
     def all(self) -> Iterable[Notice]:
-        return (notice for found in self._by_cluster.values() for notice in found)
+        return (notice for notices in self._by_cluster.values() for notice in notices)
 
     def of(self, key: InstanceKey) -> tuple[Notice, ...]:
         return self._by_instance.get(key, ())
@@ -166,19 +173,19 @@ class Notices:
     def of_cluster(self, cluster_id: str) -> tuple[Notice, ...]:
         return self._by_cluster.get(cluster_id, ())
 
-    def take(self, cluster_id: str, found: Sequence[Notice], now: datetime) -> set[InstanceKey]:
+    def take(self, cluster_id: str, notices: Sequence[Notice], now: datetime) -> set[InstanceKey]:
         """Replace the notices of a cluster; return the instances for which a notice started or ended."""
         before = self._by_cluster.get(cluster_id, ())
-        since = {_identity(each): each.detect_time for each in before}
-        dated = tuple(replace(each, detect_time=since.get(_identity(each), now)) for each in found)
-        holding = {_identity(each) for each in dated}
-        self._ended += [each for each in before if _identity(each) not in holding]
+        since = {_identity(notice): notice.detect_time for notice in before}
+        dated = tuple(replace(notice, detect_time=since.get(_identity(notice), now)) for notice in notices)
+        holding = {_identity(notice) for notice in dated}
+        self._ended += [notice for notice in before if _identity(notice) not in holding]
         if dated:
             self._by_cluster[cluster_id] = dated
         elif before:
             del self._by_cluster[cluster_id]
         by_instance = _by_instance(dated)
-        for key in {each.instance for each in before} - by_instance.keys():
+        for key in {notice.instance for notice in before} - by_instance.keys():
             self._by_instance.pop(key, None)
         self._by_instance.update(by_instance)
         return {key for _, key, _, _ in {*map(_identity_with_marks, before)} ^ {*map(_identity_with_marks, dated)}}
@@ -193,10 +200,10 @@ def _identity_with_marks(notice: Notice) -> tuple[NoticeKind, InstanceKey, str, 
 
 
 def _by_instance(notices: Iterable[Notice]) -> Mapping[InstanceKey, tuple[Notice, ...]]:
-    found: defaultdict[InstanceKey, list[Notice]] = defaultdict(list)
-    for each in notices:
-        found[each.instance].append(each)
-    return {key: tuple(each) for key, each in found.items()}
+    by_instance: defaultdict[InstanceKey, list[Notice]] = defaultdict(list)
+    for notice in notices:
+        by_instance[notice.instance].append(notice)
+    return {key: tuple(group) for key, group in by_instance.items()}
 
 
 _MOVED_PERIODS: Final = 5
@@ -227,13 +234,13 @@ class Reviewer:
         for key in keys:
             instance = self._view.instances.get(key)
             cluster_id = instance.cluster_id if instance is not None else ""
-            if cluster_id in self._recoveries or any(each.gtid_set for each in self.notices.of_cluster(cluster_id)):
+            if cluster_id in self._recoveries or any(notice.gtid_set for notice in self.notices.of_cluster(cluster_id)):
                 self._moved[cluster_id] = None
 
     def take_recoveries(self, recoveries: Iterable[EndedRecovery]) -> None:
-        for each in recoveries:
-            self._recoveries.setdefault(each.cluster_id, {})[each.recovery_id] = each
-            self._due.add(each.cluster_id)
+        for recovery in recoveries:
+            self._recoveries.setdefault(recovery.cluster_id, {})[recovery.recovery_id] = recovery
+            self._due.add(recovery.cluster_id)
 
     @property
     def due(self) -> int:
@@ -274,7 +281,11 @@ class Reviewer:
         """Return the current notices of a cluster; arguments as for `review`."""
         members = self._view.members(cluster_id)
         instances = [self._registry.on(self._view.instances[key], now) for key in members]
-        watched = [each for each in instances if each.maintenance is None and limits.ignoring(each.key.host) is None]
+        watched = [
+            instance
+            for instance in instances
+            if instance.maintenance is None and limits.ignoring(instance.key.host) is None
+        ]
         context = ClusterContext(
             now,
             limits.lag,
@@ -283,22 +294,22 @@ class Reviewer:
             self._past_of(cluster_id),
         )
         cluster = self._view.clusters.get(cluster_id) or Cluster(cluster_id, cluster_id)
-        shown = {each.key for each in watched}
-        return tuple(each for each in check_cluster(cluster, instances, context) if each.instance in shown)
+        shown = {instance.key for instance in watched}
+        return tuple(notice for notice in check_cluster(cluster, instances, context) if notice.instance in shown)
 
     def _past_of(self, cluster_id: str) -> Sequence[EndedRecovery]:
-        return sorted(self._recoveries.get(cluster_id, {}).values(), key=lambda each: each.close_time)
+        return sorted(self._recoveries.get(cluster_id, {}).values(), key=lambda recovery: recovery.close_time)
 
     def _disagreements(
         self, members: Sequence[InstanceKey], judged: Mapping[InstanceKey, FindingKind], now: datetime
     ) -> dict[InstanceKey, tuple[Observer, ...]]:
         """Return the verdicts of all nodes for those instances on which they disagree."""
-        told = {key for key in members if key in judged and judged[key].actionable}
-        told |= set(self._peers.instances()).intersection(members)
-        held = {key: self._verdicts.since(key) for key in told}
-        found = {
+        actionable = {key for key in members if key in judged and judged[key].actionable}
+        actionable |= set(self._peers.instances()).intersection(members)
+        held = {key: self._verdicts.since(key) for key in actionable}
+        differing = {
             key: self._peers.differing(key, verdict[0], verdict[1], now)
             for key, verdict in held.items()
             if verdict is not None
         }
-        return {key: observers for key, observers in found.items() if observers}
+        return {key: observers for key, observers in differing.items() if observers}

@@ -80,8 +80,8 @@ class TopologyView:
     def _rename(self, cluster: Cluster) -> bool:
         before = self.clusters.get(cluster.cluster_id)
         self.clusters[cluster.cluster_id] = cluster
-        told = (cluster.alias, cluster.primary, cluster.epoch)
-        return before is None or (before.alias, before.primary, before.epoch) != told
+        identity = (cluster.alias, cluster.primary, cluster.epoch)
+        return before is None or (before.alias, before.primary, before.epoch) != identity
 
     def _remove(self, key: InstanceKey) -> set[InstanceKey]:
         before = self.instances.pop(key, None)
@@ -118,13 +118,13 @@ class TopologyView:
 
     def fed_by(self, source: InstanceKey) -> tuple[InstanceKey, ...]:
         """Return the direct replicas, including those behind binlog servers, at any depth."""
-        found: dict[InstanceKey, None] = {}
+        replicas: dict[InstanceKey, None] = {}
         sources = [source]
         while sources:
-            readers = [each for each in self.direct_replicas(sources.pop()) if each.key not in found]
-            found.update(dict.fromkeys(each.key for each in readers))
-            sources += [each.key for each in readers if is_binlog_server(each)]
-        return tuple(found)
+            readers = [replica for replica in self.direct_replicas(sources.pop()) if replica.key not in replicas]
+            replicas.update(dict.fromkeys(replica.key for replica in readers))
+            sources += [replica.key for replica in readers if is_binlog_server(replica)]
+        return tuple(replicas)
 
     def replica_count(self, source: InstanceKey) -> int:
         return len(self._replica_keys(source))
@@ -210,14 +210,14 @@ class ClusterView:
     def __init__(self, cluster: Cluster, members: Iterable[Instance], context: ClusterContext) -> None:
         self.cluster = cluster
         self.context = context
-        self.instances = {each.key: each for each in sorted(members, key=lambda each: each.key)}
+        self.instances = {instance.key: instance for instance in sorted(members, key=lambda instance: instance.key)}
         self.primary = self.instances.get(cluster.primary) if cluster.primary is not None else None
-        self.sources = {each.key: each.sources for each in self.instances.values()}  # Cached.
-        self._owners = {name: each.key for each in self.instances.values() for name in each.other_endpoints}
+        self.sources = {instance.key: instance.sources for instance in self.instances.values()}  # Cached.
+        self._owners = {name: instance.key for instance in self.instances.values() for name in instance.other_endpoints}
         self._replicas: defaultdict[InstanceKey, list[Instance]] = defaultdict(list)
-        for each in self.instances.values():
-            for source in dict.fromkeys(map(self._known_as, self.sources[each.key])):
-                self._replicas[source].append(each)
+        for instance in self.instances.values():
+            for source in dict.fromkeys(map(self._known_as, self.sources[instance.key])):
+                self._replicas[source].append(instance)
 
     @property
     def name(self) -> str:
@@ -242,10 +242,10 @@ class ClusterView:
     def following(self) -> list[tuple[Instance, ReplicationChannel]]:
         """The channels of all replicas that respond."""
         return [
-            (each, channel)
-            for each in self.in_order()
-            if self.sources[each.key] and each.reading.last_check_valid
-            for channel in each.channels
+            (instance, channel)
+            for instance in self.in_order()
+            if self.sources[instance.key] and instance.reading.last_check_valid
+            for channel in instance.channels
             if channel.names_source
         ]
 
@@ -269,18 +269,18 @@ class ClusterView:
 
     def ancestors_of(self, instance: Instance) -> Sequence[Instance] | None:
         """Return all direct and indirect sources over all channels; None if one of them is unknown."""
-        found: dict[InstanceKey, Instance] = {}
+        ancestors: dict[InstanceKey, Instance] = {}
         ahead = list(instance.sources)
         while ahead:
             key = self._known_as(ahead.pop())
-            if key in found or key == instance.key:
+            if key in ancestors or key == instance.key:
                 continue
             ancestor = self.instances.get(key)
             if ancestor is None or ancestor.reading.last_seen_time is None:
                 return None
-            found[key] = ancestor
+            ancestors[key] = ancestor
             ahead += ancestor.sources
-        return list(found.values())
+        return list(ancestors.values())
 
 
 class Seen(NamedTuple):
@@ -309,14 +309,14 @@ def with_clusters(snapshot: TopologySnapshot) -> TopologySnapshot:
     """Return the snapshot with a cluster for each instance, and with all clusters listed; depths must be known."""
     instances = dict(snapshot.instances)
     for members in _families(snapshot.instances):
-        named = next((each.cluster_id for each in members if each.cluster_id), "")
-        top = min(members, key=lambda each: (each.depth != 0, each.key))
-        for each in members:
-            if not each.cluster_id:
-                instances[each.key] = replace(each, cluster_id=named or str(top.key))
+        named = next((member.cluster_id for member in members if member.cluster_id), "")
+        top = min(members, key=lambda instance: (instance.depth != 0, instance.key))
+        for member in members:
+            if not member.cluster_id:
+                instances[member.key] = replace(member, cluster_id=named or str(top.key))
     primaries: defaultdict[str, list[InstanceKey]] = defaultdict(list)
-    for each in instances.values():
-        primaries[each.cluster_id] += [each.key] if is_primary(each) else []
+    for instance in instances.values():
+        primaries[instance.cluster_id] += [instance.key] if is_primary(instance) else []
     derived = {
         cluster_id: Cluster(cluster_id, cluster_id, keys[0] if len(keys) == 1 else None)
         for cluster_id, keys in primaries.items()
@@ -346,4 +346,4 @@ def _families(instances: Mapping[InstanceKey, Instance]) -> Iterator[Sequence[In
             family += [instances[at]] if isinstance(at, InstanceKey) and at in instances else []
             ahead += related[at]
         if family:
-            yield sorted(family, key=lambda each: each.key)
+            yield sorted(family, key=lambda instance: instance.key)

@@ -155,7 +155,9 @@ def status_to_proto(app: ConsensusApp, listed: Configuration) -> pb.GetStatusRes
         draining=core.draining,
         group_version=machine.group.version,
         max_group_version=app.max_group_version,
-        replacements=[replacement_to_proto(each) for each in machine.replacements.all() if each.state.is_open],
+        replacements=[
+            replacement_to_proto(replacement) for replacement in machine.replacements.all() if replacement.state.is_open
+        ],
         holds=[convert.hold_to_proto(hold) for hold in machine.journal.holds()],
         warnings=status.warnings(core, app.local_conditions(), listed),
         store_health=app.loop.watch.health.value,
@@ -169,7 +171,7 @@ def _peers(core: CoreStatus, now: int) -> Iterator[pb.PeerStatus]:
         if peer is not None:
             yield _peer(core, member, peer, now)
         elif member.member_id == core.member_id:
-            yield _itself(core, member)
+            yield _own_status(core, member)
         else:
             heard_at = core.leader_contact_at if member.member_id == core.leader else None
             yield pb.PeerStatus(member=member_to_proto(member), last_contact=_since(heard_at, now))
@@ -190,7 +192,7 @@ def _peer(core: CoreStatus, member: RaftMember, peer: PeerProgress, now: int) ->
     )
 
 
-def _itself(core: CoreStatus, member: RaftMember) -> pb.PeerStatus:
+def _own_status(core: CoreStatus, member: RaftMember) -> pb.PeerStatus:
     return pb.PeerStatus(
         member=member_to_proto(member),
         match_index=core.durable_index if core.role is RaftRole.LEADER else 0,

@@ -108,9 +108,12 @@ class JournalServicer(consensus_pb2_grpc.JournalServiceServicer):
 
     async def ListRecords(self, request: pb.ListRecordsRequest, context: Any) -> pb.ListRecordsResponse:
         cluster_id = convert.optional_uuid_from_request(request.cluster_id, "cluster_id")
-        found = self._app.recoveries(cluster_id, only_open=request.only_open)
+        recoveries = self._app.recoveries(cluster_id, only_open=request.only_open)
         page, next_page_token = page_of(
-            found, lambda each: (-each.register_ms, each.recovery_id), request.page_size, request.page_token
+            recoveries,
+            lambda recovery: (-recovery.register_ms, recovery.recovery_id),
+            request.page_size,
+            request.page_token,
         )
         return pb.ListRecordsResponse(
             records=[convert.recovery_to_proto(recovery) for recovery in page], next_page_token=next_page_token
@@ -125,7 +128,7 @@ class JournalServicer(consensus_pb2_grpc.JournalServiceServicer):
 
     def _changed_since(self, log_index: int, *, only_closed: bool) -> Sequence[pb.RecoveryRecord]:
         changed = self._app.loop.machine.journal.changed_since(log_index)
-        return [convert.recovery_to_proto(each) for each in changed if not (only_closed and each.is_open)]
+        return [convert.recovery_to_proto(recovery) for recovery in changed if not (only_closed and recovery.is_open)]
 
 
 _MAX_ADDED: Final = 100

@@ -58,7 +58,7 @@ class LeaseServicer(consensus_pb2_grpc.LeaseServiceServicer):
         token = convert.token_from_request(first.fencing_token) if first.fencing_token else _NO_LEASE
         if token:
             self._holders.require_session(name, session_id, token)
-        self._heard(first, name, token)
+        self._record_keep_alive(first, name, token)
         reader = asyncio.ensure_future(self._listen(request_iterator, name, token))
         try:
             async for response in self._push(name, token, reader) if token else self._idle(reader):
@@ -70,9 +70,9 @@ class LeaseServicer(consensus_pb2_grpc.LeaseServiceServicer):
     async def _listen(self, requests: AsyncIterator[pb.KeepAliveRequest], name: str, token: int) -> None:
         with contextlib.suppress(grpc.aio.AbortError):
             async for request in requests:
-                self._heard(request, name, token)
+                self._record_keep_alive(request, name, token)
 
-    def _heard(self, request: pb.KeepAliveRequest, name: str, token: int) -> None:
+    def _record_keep_alive(self, request: pb.KeepAliveRequest, name: str, token: int) -> None:
         if token:
             self._holders.touch(token)
         if name == RECOVERY_LEASE:

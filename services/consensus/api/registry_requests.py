@@ -160,7 +160,7 @@ def filter_from_request(request: Any) -> Callable[[Item], bool]:
         value = item.value
         if "instance" in wanted and item.kind == "pool":
             return wanted["instance"] in value.instances
-        return all(getattr(value, name) == each for name, each in wanted.items())
+        return all(getattr(value, name) == expected for name, expected in wanted.items())
 
     return selects
 
@@ -231,7 +231,7 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
         case _ if field.is_repeated:
             return _instances(value, path)
         case _ if field.enum_type is not None:
-            known = {each.number: each.name for each in field.enum_type.values if each.number}
+            known = {enum_value.number: enum_value.name for enum_value in field.enum_type.values if enum_value.number}
             if value not in known:
                 raise InvalidField(path, f"is not one of {', '.join(known.values())}")
             return value

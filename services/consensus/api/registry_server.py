@@ -154,10 +154,10 @@ class KnownServers:
             return
         async with open_channel(self._endpoint, self._settings) as channel:
             stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
-            for each in asked:
-                request = discovery_pb2.GetInstanceRequest(endpoint=each)
+            for endpoint in asked:
+                request = discovery_pb2.GetInstanceRequest(endpoint=endpoint)
                 if await _is_missing(stub.GetInstance(request, timeout=_DISCOVERY_TIMEOUT_S)):
-                    raise InstanceUnknown(str(key_from_proto(each)))
+                    raise InstanceUnknown(str(key_from_proto(endpoint)))
             if cluster_id:
                 wanted = discovery_pb2.GetClusterRequest(cluster=cluster_id)
                 if await _is_missing(stub.GetCluster(wanted, timeout=_DISCOVERY_TIMEOUT_S)):
@@ -206,11 +206,11 @@ ITEM_METHODS: Final[Mapping[str, ItemMethod]] = _item_methods()
 
 def replaced_item(app: ConsensusApp, method: str, request: Any) -> registry_pb2.RegistryItem | None:
     """Return the item that a call would replace or delete, None = there is none; may raise `InvalidField`."""
-    found = ITEM_METHODS.get(method)
-    if found is None or found.lists:
+    item_method = ITEM_METHODS.get(method)
+    if item_method is None or item_method.lists:
         return None
-    key = key_of(found.kind, item_from_request(found.kind, request, found.kind.key))
-    item = app.loop.machine.registry.get(found.kind.name, key)
+    key = key_of(item_method.kind, item_from_request(item_method.kind, request, item_method.kind.key))
+    item = app.loop.machine.registry.get(item_method.kind.name, key)
     return None if item is None else item.message
 
 
@@ -248,8 +248,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         selects = filter_from_request(request)
         linearizable = request.consistency == registry_pb2.READ_CONSISTENCY_LINEARIZABLE
         registry = await read_registry(self._app, linearizable=linearizable, min_index=request.min_index)
-        found = [item for item in registry.all(method.kind.name) if selects(item)]
-        page, next_page_token = page_of(found, lambda item: (item.key,), request.page_size, request.page_token)
+        items = [item for item in registry.all(method.kind.name) if selects(item)]
+        page, next_page_token = page_of(items, lambda item: (item.key,), request.page_size, request.page_token)
         response: Any = method.response(
             **{method.field: [item.value for item in page]},
             next_page_token=next_page_token,
@@ -293,9 +293,9 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         return pb.GetPrimaryResponse(primary=self._named(primary), staleness=staleness)
 
     async def ListPrimaries(self, request: pb.ListPrimariesRequest, context: Any) -> pb.ListPrimariesResponse:
-        found = [self._named(primary) for primary in self._app.loop.machine.directory.all()]
+        primaries = [self._named(primary) for primary in self._app.loop.machine.directory.all()]
         page, next_page_token = page_of(
-            found, lambda each: (each.alias, each.cluster_id), request.page_size, request.page_token
+            primaries, lambda primary: (primary.alias, primary.cluster_id), request.page_size, request.page_token
         )
         return pb.ListPrimariesResponse(primaries=page, next_page_token=next_page_token)
 

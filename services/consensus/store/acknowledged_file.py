@@ -43,7 +43,7 @@ class AcknowledgedFile:
         self._sequence = 0
         self._descriptor = -1
 
-    def forgotten(self, found: AcknowledgedPosition) -> str:
+    def forgotten(self, stored: AcknowledgedPosition) -> str:
         """Return what a store has lost according to the file, empty = nothing; raise `OSError` if it cannot be read."""
         records = self._records()
         if records is None:
@@ -51,14 +51,14 @@ class AcknowledgedFile:
         if not records:
             return ""
         self._sequence, known = records[-1]
-        if known.member_id != found.member_id:
+        if known.member_id != stored.member_id:
             return ""  # The file belongs to a former member on this node, which an operator has replaced by this one.
-        if known.incarnation != found.incarnation:
-            return f"this is a different store: its id is {found.incarnation}, not {known.incarnation}"
-        if known.term > found.term:
-            return f"the store has lost term {known.term}; its newest term is {found.term}"
-        if known.index > found.index:
-            return f"the store has lost acknowledged entries: {found.index + 1} to at least {known.index}"
+        if known.incarnation != stored.incarnation:
+            return f"this is a different store: its id is {stored.incarnation}, not {known.incarnation}"
+        if known.term > stored.term:
+            return f"the store has lost term {known.term}; its newest term is {stored.term}"
+        if known.index > stored.index:
+            return f"the store has lost acknowledged entries: {stored.index + 1} to at least {known.index}"
         return ""
 
     def begin(self, present: AcknowledgedPosition) -> None:
@@ -76,7 +76,7 @@ class AcknowledgedFile:
         if term > saved.term or index >= saved.index + EVERY:
             self._save(replace(saved, term=term, index=index))
 
-    def take_back(self, index: int) -> None:
+    def lower_index(self, index: int) -> None:
         """Lower the recorded index before a commit that truncates the log; raise `OSError` if that is not durable."""
         saved = self._saved
         assert saved is not None, "call begin first"
@@ -93,8 +93,8 @@ class AcknowledgedFile:
         if not self._path.exists():
             return []
         content = self._path.read_bytes()
-        found = [_parse(content[start : start + _RECORD_BYTES]) for start in (0, _SECTOR)]
-        records = sorted((record for record in found if record is not None), key=lambda record: record[0])
+        parsed = [_parse(content[start : start + _RECORD_BYTES]) for start in (0, _SECTOR)]
+        records = sorted((record for record in parsed if record is not None), key=lambda record: record[0])
         return records or None
 
     def _make(self, first: AcknowledgedPosition) -> None:

@@ -63,8 +63,8 @@ class Ballast:
         return self._free() >= self._room
 
     def _free(self) -> int:
-        found = os.statvfs(self._path.parent)
-        return found.f_bavail * found.f_frsize
+        stats = os.statvfs(self._path.parent)
+        return stats.f_bavail * stats.f_frsize
 
 
 VOLATILE: Final = frozenset({"tmpfs", "ramfs", "nfs", "nfs4", "9p"})
@@ -78,15 +78,15 @@ def file_system_of(directory: Path, mounts: Path = _MOUNTS) -> str:
     if not mounts.exists():
         return ""
     directory = directory.resolve()
-    found, depth = ("", ""), -1
+    file_system, depth = ("", ""), -1
     for line in mounts.read_text(encoding="utf-8", errors="replace").splitlines():
         fields, _, rest = line.partition(" - ")
         point = Path(_unescape(fields.split()[4]))
         # If two file systems are mounted at the same place, the later one is visible.
         if directory.is_relative_to(point) and len(point.parts) >= depth:
             kind, _, options = rest.split(maxsplit=2)
-            found, depth = (kind, options), len(point.parts)
-    kind, options = found
+            file_system, depth = (kind, options), len(point.parts)
+    kind, options = file_system
     if kind == "overlay":
         upper = re.search(r"\bupperdir=([^,]+)", options)
         if upper and Path(_unescape(upper[1])).is_dir():
@@ -189,14 +189,14 @@ class SqliteBackend(Backend):
         # Explicit transactions; the creating thread is not the only user.
         connecting = {"isolation_level": None, "check_same_thread": False, "timeout": BUSY_TIMEOUT_MS / 1e3}
         self.engine_options = {"connect_args": connecting}
-        self.acknowledged_path = self._beside(".acknowledged")
+        self.acknowledged_path = self._sibling_path(".acknowledged")
         self._lock: IO[bytes] | None = None
-        self._ballast = Ballast(self._beside(".ballast"), ballast, room)
+        self._ballast = Ballast(self._sibling_path(".ballast"), ballast, room)
         self._wal = WriteAheadLog(self._path)
         self._truncated_at = 0.0
 
     def claim(self) -> None:
-        path = self._beside(".lock")
+        path = self._sibling_path(".lock")
         try:
             self._lock = path.open("ab")
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -237,18 +237,18 @@ class SqliteBackend(Backend):
         self.claim()
         try:
             for part in ("", "-wal", "-shm"):
-                path = self._beside(part)
+                path = self._sibling_path(part)
                 if path.exists():
-                    path.rename(self._beside(suffix + part))
+                    path.rename(self._sibling_path(suffix + part))
         finally:
             self.release()
-        return self._beside(suffix)
+        return self._sibling_path(suffix)
 
     def begin_service(self) -> None:
         """Reserve disk space."""
         self._ballast.keep()
 
-    def tidy(self, raw: Any, *, idle: bool) -> float | None:
+    def maintain(self, raw: Any, *, idle: bool) -> float | None:
         """Run a checkpoint if the write-ahead log has grown, or the store is idle."""
         began = time.monotonic()
         checkpoint = self._due(began, idle=idle)
@@ -263,7 +263,7 @@ class SqliteBackend(Backend):
         """Return the size of the file and its write-ahead log."""
         return self._path.stat().st_size + self._wal.length
 
-    def relieve(self, raw: Any) -> None:
+    def free_space(self, raw: Any) -> None:
         """Release the reserved space, and truncate the write-ahead log."""
         self._ballast.release()
         raw.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -293,5 +293,5 @@ class SqliteBackend(Backend):
             return "TRUNCATE"
         return "PASSIVE" if self._wal.waiting > (0 if idle else _PASSIVE_BYTES) else ""
 
-    def _beside(self, suffix: str) -> Path:
+    def _sibling_path(self, suffix: str) -> Path:
         return self._path.with_name(self._path.name + suffix)

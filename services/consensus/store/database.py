@@ -56,7 +56,7 @@ class Backend(ABC):
     def begin_service(self) -> None:  # noqa: B027  Optional.
         """Create the auxiliary files of a store in use."""
 
-    def tidy(self, raw: Any, *, idle: bool) -> float | None:
+    def maintain(self, raw: Any, *, idle: bool) -> float | None:
         """Do maintenance such as checkpoints; return the duration of a checkpoint in seconds, None = there was none."""
         return None
 
@@ -64,7 +64,7 @@ class Backend(ABC):
     def size(self, raw: Any) -> int:
         """Return the size of the database in bytes."""
 
-    def relieve(self, raw: Any) -> None:  # noqa: B027  Optional.
+    def free_space(self, raw: Any) -> None:  # noqa: B027  Optional.
         """Free disk space."""
 
     def has_room(self) -> bool:

@@ -125,7 +125,7 @@ class _Reader:
         }
         nothing: Sequence[StoreAuditEntry] = ()
         audit = self._part(partial(_audit, cursor), nothing)
-        misfit = _misfit(log_mark, mark, entries)
+        misfit = _mismatch(log_mark, mark, entries)
         if misfit:
             problems.append(misfit)
             # Entries before the state's position are gone, so the state rows are the only record of them.
@@ -174,7 +174,7 @@ class _Reader:
             expected, least_term = expected + 1, term
 
 
-def _misfit(log_mark: LogMark, mark: Mark, entries: Sequence[Entry]) -> str:
+def _mismatch(log_mark: LogMark, mark: Mark, entries: Sequence[Entry]) -> str:
     """Return why state rows and log do not belong together; empty = they match."""
     last_index = entries[-1].index if entries else log_mark.index
     if mark.applied_index > last_index:
@@ -190,10 +190,10 @@ def _misfit(log_mark: LogMark, mark: Mark, entries: Sequence[Entry]) -> str:
 
 def _one(cursor: Any, statement: str, table: str) -> Row:
     cursor.execute(statement)
-    found = cursor.fetchall()
-    if len(found) != 1:
-        raise StoreBroken(f"{table} has {len(found)} rows instead of one")
-    row: Row = tuple(found[0])
+    rows = cursor.fetchall()
+    if len(rows) != 1:
+        raise StoreBroken(f"{table} has {len(rows)} rows instead of one")
+    row: Row = tuple(rows[0])
     return row
 
 
@@ -287,20 +287,20 @@ def prepare_schema(
 def _recognise(
     connection: sa.Connection, statements: Statements, identity: StoreIdentity, bootstrap: Configuration
 ) -> None:
-    found = connection.execute(sa.select(tables.raft_member)).one_or_none()
-    if found is None:
+    row = connection.execute(sa.select(tables.raft_member)).one_or_none()
+    if row is None:
         member = StoredMember(identity.group_id, identity.member_id, str(uuid.uuid4()), identity.group_name)
         begin_store(connection, statements, member, bootstrap)
         return
-    if identity.member_id not in (found.member_id, found.listed_id) or (
-        identity.group_name and found.group_name not in ("", identity.group_name)
+    if identity.member_id not in (row.member_id, row.listed_id) or (
+        identity.group_name and row.group_name not in ("", identity.group_name)
     ):
         raise StoreRefused(
-            f"the store belongs to member {found.member_id} of group {found.group_name or found.group_id}, not to "
+            f"the store belongs to member {row.member_id} of group {row.group_name or row.group_id}, not to "
             f"member {identity.member_id} of group {identity.group_name or identity.group_id}: is store_url that of "
             "another member?"
         )
-    if identity.group_id and not found.group_id and not found.listed_id:
+    if identity.group_id and not row.group_id and not row.listed_id:
         raise StoreRefused("the store was created to join a group: set `join`, or use a new store")
 
 

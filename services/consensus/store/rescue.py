@@ -158,16 +158,18 @@ def describe(reading: LoadedStore, beside: tuple[str, ...]) -> dict[str, Any]:
         "configuration_index": configuration_index,
         "members": [
             {
-                "member_id": each.member_id,
-                "name": each.name,
-                "kind": each.kind.value,
-                "raft_endpoint": each.raft_endpoint,
+                "member_id": member.member_id,
+                "name": member.name,
+                "kind": member.kind.value,
+                "raft_endpoint": member.raft_endpoint,
             }
-            for each in configuration.members
+            for member in configuration.members
         ],
         "rows": {name: len(rows) for name, rows in reading.tables.items() if rows},
         "quarantine": "; ".join((*beside, *reading.problems)),
-        "audit": [{"time_ms": each.time_ms, "action": each.action, "detail": each.detail} for each in reading.audit],
+        "audit": [
+            {"time_ms": record.time_ms, "action": record.action, "detail": record.detail} for record in reading.audit
+        ],
     }
 
 
@@ -190,10 +192,10 @@ def _connect(backend: Backend) -> Iterator[sa.Connection]:
 
 
 def _check_revision(connection: sa.Connection) -> None:
-    found = migrations.revision_of(connection)
-    if found != migrations.NEWEST:
+    revision = migrations.revision_of(connection)
+    if revision != migrations.NEWEST:
         raise StoreRefused(
-            f"the schema has revision {found or 'none'}, this version needs {migrations.NEWEST}: "
+            f"the schema has revision {revision or 'none'}, this version needs {migrations.NEWEST}: "
             "check that this is the store of a member, and start the member once with this version"
         )
 
@@ -214,12 +216,12 @@ class NewGroup:
 def only_member(reading: LoadedStore) -> RaftMember:
     """Return the owner of the store as the only voter of a new group; raise `StoreRefused` if it was no member."""
     configuration, _ = newest_configuration(reading)
-    found = configuration.find(reading.position.member.member_id)
-    if found is None:
+    member = configuration.find(reading.position.member.member_id)
+    if member is None:
         why = "is not in a group yet" if configuration == NO_MEMBERS else "was removed from its group"
         raise StoreRefused(f"member {reading.position.member.member_id} {why}: recover from the store of another one")
     # A group whose only member never leads would never have a leader.
-    return replace(found, kind=MemberKind.VOTER, preference=found.preference or DEFAULT_PREFERENCE)
+    return replace(member, kind=MemberKind.VOTER, preference=member.preference or DEFAULT_PREFERENCE)
 
 
 def recover(url: str, member_id: int, acknowledged: Path | None) -> NewGroup:

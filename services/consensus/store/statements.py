@@ -241,8 +241,8 @@ class Statements:
                 self._add[name].execute(cursor, rows[start : start + _SLICE])
         log_mark = LogMark(install.mark.applied_index, install.mark.applied_term)
         cursor.execute(self._term, (log_mark.index,))
-        found = cursor.fetchone()
-        if found is not None and found[0] == log_mark.term:
+        row = cursor.fetchone()
+        if row is not None and row[0] == log_mark.term:
             self._delete_many(cursor, self._forget, (log_mark.index,))
         else:
             self._delete_many(cursor, self._truncate, (0,))
@@ -270,19 +270,19 @@ class Statements:
     ) -> tuple[int, int]:
         if rows:
             index, _, _, _, checksum, _ = rows[-1]
-            found = (index, checksum)
+            row = (index, checksum)
         elif write.truncate_from is None and write.install is None:
-            found = (before.last_index, before.last_checksum)
+            row = (before.last_index, before.last_checksum)
         else:
-            found = last_row(cursor)
-        return found if found[0] > log_mark.index else (log_mark.index, 0)
+            row = last_row(cursor)
+        return row if row[0] > log_mark.index else (log_mark.index, 0)
 
 
 def last_row(cursor: Any) -> tuple[int, int]:
     """Return index and checksum of the last log row; zeros when there is none."""
     cursor.execute(_LAST)
-    found = cursor.fetchone()
-    return (found[0], found[1]) if found else (0, 0)
+    row = cursor.fetchone()
+    return (row[0], row[1]) if row else (0, 0)
 
 
 def vote_row(state: HardState) -> tuple[int, int, int, int]:

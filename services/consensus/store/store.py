@@ -151,22 +151,22 @@ class SqlStore(Store):
     def reconnect(self) -> None:
         self._database.reconnect()
 
-    def tidy(self, *, idle: bool) -> bool:
+    def maintain(self, *, idle: bool) -> bool:
         if self._quarantined:
             return False
         more = self._forget()
-        took_s = self._database.act(lambda raw: self._database.backend.tidy(raw, idle=idle and not more))
+        took_s = self._database.act(lambda raw: self._database.backend.maintain(raw, idle=idle and not more))
         if took_s is not None:
             self._statistics.checkpointed(took_s)
         if idle or time.monotonic() - self._sized_at > _SIZE_S:
             self._measure()
         return more
 
-    def relieve(self) -> None:
-        self._database.act(self._database.backend.relieve)
+    def free_space(self) -> None:
+        self._database.act(self._database.backend.free_space)
         while self._forget():
             pass
-        self._database.act(self._database.backend.relieve)
+        self._database.act(self._database.backend.free_space)
 
     def has_room(self) -> bool:
         return self._database.backend.has_room()
@@ -186,25 +186,25 @@ class SqlStore(Store):
             return str(error)
 
     def _write(self, cursor: Any, write: StoreWrite, *, again: bool) -> StorePosition:
-        before = self._stands()
+        before = self._loaded_position()
         if again:
-            found = read_position(cursor)
-            if found == self._intended:
-                return found
-            if found != before:
+            stored = read_position(cursor)
+            if stored == self._intended:
+                return stored
+            if stored != before:
                 raise StoreBroken(
-                    f"the store matches neither the state before the lost commit nor the state after it: {found}"
+                    f"the store matches neither the state before the lost commit nor the state after it: {stored}"
                 )
         after = self._statements.write(cursor, write, before, self._compact_to)
         # Lowered before the commit, so that the file never claims more than the database has, even after a power
         # failure.
-        self._acknowledged.take_back(after.last_index)
+        self._acknowledged.lower_index(after.last_index)
         self._intended = after
         return after
 
     def _forget(self) -> bool:
         """Delete some of the obsolete log rows; return whether there are more."""
-        end = self._stands().log_mark.index
+        end = self._loaded_position().log_mark.index
         if self._forgotten_to >= end:
             return False
         up_to = min(end, self._forgotten_to + FORGET_ROWS)
@@ -212,7 +212,7 @@ class SqlStore(Store):
         self._forgotten_to = up_to
         return up_to < end
 
-    def _stands(self) -> StorePosition:
+    def _loaded_position(self) -> StorePosition:
         assert self._position is not None, "call load first"
         return self._position
 

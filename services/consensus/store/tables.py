@@ -43,8 +43,8 @@ _NULLABLE: Final = frozenset(("close_ms", "configuration", "end_ms", "hold_ms"))
 
 
 def _table(name: str, key: Sequence[str], values: Sequence[str]) -> sa.Table:
-    keys = (sa.Column(each, _type(each), primary_key=True, autoincrement=False) for each in key)
-    rest = (sa.Column(each, _type(each), nullable=each in _NULLABLE) for each in values)
+    keys = (sa.Column(column, _type(column), primary_key=True, autoincrement=False) for column in key)
+    rest = (sa.Column(column, _type(column), nullable=column in _NULLABLE) for column in values)
     return sa.Table(name, metadata, *keys, *rest, mysql_engine="InnoDB")
 
 

@@ -35,7 +35,7 @@ _RETRY_S: Final = 0.1
 _LONGEST_RETRY_S: Final = 2.0
 _IDLE_S: Final = 1.0
 """After this time without a write, the store does all its maintenance."""
-_TIDY_EVERY: Final = 16
+_MAINTAIN_EVERY: Final = 16
 """While busy, the writer does maintenance once per this many transactions: a check takes a fifth of a transaction."""
 _MAX_MERGED: Final = 1_024
 
@@ -89,11 +89,11 @@ class StoreWriter:
                 try:
                     item = self._take(untidy_s)
                 except queue.Empty:
-                    untidy_s = self._tidy(idle=True)
+                    untidy_s = self._maintain(idle=True)
                     continue
-                if not self._carry_out(item):
+                if not self._process(item):
                     return
-                untidy_s = self._tidy_now_and_then()
+                untidy_s = self._maintain_periodically()
         except StoreRefused as error:
             # Another process has taken over the database while the connection was lost.
             self._report(Broken(str(error), EXIT_STORE_LOST))
@@ -108,7 +108,7 @@ class StoreWriter:
             return item
         return self._queue.get(timeout=timeout_s)
 
-    def _carry_out(self, item: _Item) -> bool:
+    def _process(self, item: _Item) -> bool:
         """Process one item; return False when asked to stop."""
         if isinstance(item, StoreWrite):
             return self._write(self._with_followers(item))
@@ -139,14 +139,14 @@ class StoreWriter:
         self._report(Probed(time.monotonic_ns() - started))
         return True
 
-    def _tidy_now_and_then(self) -> float | None:
+    def _maintain_periodically(self) -> float | None:
         self._rounds += 1
-        return _IDLE_S if self._rounds % _TIDY_EVERY else self._tidy(idle=False)
+        return _IDLE_S if self._rounds % _MAINTAIN_EVERY else self._maintain(idle=False)
 
-    def _tidy(self, *, idle: bool) -> float | None:
+    def _maintain(self, *, idle: bool) -> float | None:
         """Do a part of the maintenance; return the idle time in seconds before the next part, None = all is done."""
         try:
-            if self._store.tidy(idle=idle):
+            if self._store.maintain(idle=idle):
                 return 0.0
             return None if idle else _IDLE_S
         except (StoreBusy, StoreFull, StoreLost):
@@ -181,6 +181,6 @@ class StoreWriter:
         """Free disk space, and wait until there is enough to continue, or until asked to stop."""
         # The next attempt to write reports any remaining problem.
         with contextlib.suppress(StoreBusy, StoreFull, StoreLost):
-            self._store.relieve()
+            self._store.free_space()
         while not self._stopping.wait(_RETRY_S) and not self._store.has_room():
             pass

@@ -72,7 +72,7 @@ class KnownGroup:
         """Return a member of either configuration."""
         return self.newest.find(member_id) or self.committed.find(member_id)
 
-    def dismissed(self, member_id: int, its_index: int) -> bool:
+    def was_removed(self, member_id: int, its_index: int) -> bool:
         """Return whether a caller with configurations up to `its_index` was certainly removed from the group."""
         if not self.committed.members:
             return False
@@ -114,7 +114,7 @@ class Handshake:
     def make(
         self, to_member_id: int, stream_kind: pb.Hello.StreamKind.ValueType = pb.Hello.STREAM_KIND_UNSPECIFIED
     ) -> pb.Hello:
-        made = pb.Hello(
+        hello = pb.Hello(
             protocol_min=PROTOCOL,
             protocol_max=PROTOCOL,
             group_id=self.group_id,
@@ -122,8 +122,8 @@ class Handshake:
             stream_kind=stream_kind,
             configuration_index=self._view().newest_index,
         )
-        made.MergeFrom(self._myself)
-        return made
+        hello.MergeFrom(self._myself)
+        return hello
 
     def check(self, hello: pb.Hello, certified_names: frozenset[str] | None) -> pb.Hello:
         """Check the hello of a caller with these certified names (None = no TLS), or raise `PeerRefused`."""
@@ -168,7 +168,7 @@ class Handshake:
 
     def _check_membership(self, hello: pb.Hello) -> RaftMember | None:
         view, member_id = self._view(), hello.member_id
-        if not view.dismissed(member_id, hello.configuration_index):
+        if not view.was_removed(member_id, hello.configuration_index):
             return view.find(member_id)
         if not hello.configuration_index:
             raise PeerRefused(f"member {member_id} does not belong to this group: add it first")

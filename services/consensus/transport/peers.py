@@ -94,13 +94,13 @@ class PeerLink:
         self._calls: set[asyncio.Task[None]] = set()
 
         def stream(kind: pb.Hello.StreamKind.ValueType) -> PeerStream:
-            told = StreamCallbacks(
+            callbacks = StreamCallbacks(
                 hello=lambda: handshake.make(member_id, kind),
                 authenticated=lambda hello: handshake.check_answer(hello, member_id),
                 broke=lambda: events.unreachable(member_id),
                 refused=self._refused,
             )
-            return PeerStream(lambda: peers.open_channel(address), told)
+            return PeerStream(lambda: peers.open_channel(address), callbacks)
 
         self.control = stream(pb.Hello.STREAM_KIND_CONTROL)
         self.data = stream(pb.Hello.STREAM_KIND_DATA)
@@ -181,14 +181,14 @@ class PeerLink:
     def _removed(self, error: RemoteError) -> None:
         facts = error.metadata
         with contextlib.suppress(KeyError, ValueError):
-            told = Removed(self._member_id, int(facts["term"]), int(facts["configuration_index"]))
-            self._events.receive(told)
+            removal = Removed(self._member_id, int(facts["term"]), int(facts["configuration_index"]))
+            self._events.receive(removal)
 
 
 def _version_in(error: RemoteError) -> int:
     """Return the group version that a refusing member requires; 0 = another reason."""
-    told = error.metadata.get("group_version", "") if error.reason == "VERSION_NOT_SPOKEN" else ""
-    return int(told) if told.isdecimal() else 0
+    version = error.metadata.get("group_version", "") if error.reason == "VERSION_NOT_SPOKEN" else ""
+    return int(version) if version.isdecimal() else 0
 
 
 class Peers:

@@ -53,21 +53,21 @@ async def audit(
     request = pb.ListAuditRecordsRequest(text=text, caller=who, method=method)
     if since:
         request.since_time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(since)))
-    found = await newest_records(session.suite, request, limit)
-    session.show(lambda: audit_lines(found), {"records": found})
+    records = await newest_records(session.suite, request, limit)
+    session.show(lambda: audit_lines(records), {"records": records})
 
 
 async def newest_records(suite: Suite, request: pb.ListAuditRecordsRequest, limit: int) -> list[pb.AuditRecord]:
     """Return the newest matching records, newest last."""
-    found: list[pb.AuditRecord] = []
-    while len(found) < limit:
-        request.page_size = min(limit - len(found), 1_000)
+    records: list[pb.AuditRecord] = []
+    while len(records) < limit:
+        request.page_size = min(limit - len(records), 1_000)
         page = await suite.first(AUDIT.call(lambda stub: stub.ListAuditRecords, request))
-        found += page.records
+        records += page.records
         request.page_token = page.next_page_token
         if not page.next_page_token:
             break
-    return found[::-1]
+    return records[::-1]
 
 
 app = typer.Typer(name="token", help="Bearer tokens of people and programs.", no_args_is_help=True)
@@ -125,7 +125,7 @@ def revoke(name: NameArgument, directory: DirectoryOption = HERE, output: Output
     def remove(roles: Roles) -> Roles:
         if name not in roles.tokens:
             raise CtlError(f"no token is called {name!r}", Exit.NOT_FOUND)
-        left = {each: token for each, token in roles.tokens.items() if each != name}
+        left = {token_name: token for token_name, token in roles.tokens.items() if token_name != name}
         return Roles(roles.granting(f"token:{name}", None).grants, left)
 
     change_roles(directory, remove)
@@ -134,4 +134,4 @@ def revoke(name: NameArgument, directory: DirectoryOption = HERE, output: Output
 
 def _role_of(roles: Roles, name: str) -> str:
     role, clusters = roles.role_of([name]), roles.clusters_of([name])
-    return ", ".join(str(Grant(Role.OPERATOR, each)) for each in clusters) if clusters else role.word
+    return ", ".join(str(Grant(Role.OPERATOR, cluster)) for cluster in clusters) if clusters else role.word

@@ -46,10 +46,10 @@ def init(directory: DirectoryOption = HERE, output: OutputOption = OutputFormat.
     except OSError as error:
         raise unusable(directory, error) from None
     change_roles(directory, lambda roles: roles)
-    made = line(
+    message = line(
         good("made"), " an authority in ", strong(str(directory)), "; next: primacy certs node NAME --host HOST"
     )
-    show(output, [made], {"ca_file": str(directory / "ca.pem"), "roles_file": str(directory / ROLES_FILE)})
+    show(output, [message], {"ca_file": str(directory / "ca.pem"), "roles_file": str(directory / ROLES_FILE)})
 
 
 @app.command()
@@ -61,12 +61,12 @@ def node(
     output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Sign a certificate for the services of a node, or renew it."""
-    made = _issue(directory, name, (*(host or ()), "localhost", "127.0.0.1"), days, _NODE)
-    told = ["TLS_CERT_FILE", "TLS_KEY_FILE", "TLS_CA_FILE", "ROLES_FILE"]
-    files = [made.cert, made.key, made.ca, directory / ROLES_FILE]
-    settings = [line(f"  {ALL_SERVICES}{setting}={file}") for setting, file in zip(told, files, strict=True)]
-    heading = line(good("signed"), f" {made.cert} for {days} days; settings of the node:")
-    show(output, [heading, *settings], _value(made, _NODE))
+    issued = _issue(directory, name, (*(host or ()), "localhost", "127.0.0.1"), days, _NODE)
+    variables = ["TLS_CERT_FILE", "TLS_KEY_FILE", "TLS_CA_FILE", "ROLES_FILE"]
+    files = [issued.cert, issued.key, issued.ca, directory / ROLES_FILE]
+    settings = [line(f"  {ALL_SERVICES}{setting}={file}") for setting, file in zip(variables, files, strict=True)]
+    heading = line(good("signed"), f" {issued.cert} for {days} days; settings of the node:")
+    show(output, [heading, *settings], _value(issued, _NODE))
 
 
 @app.command()
@@ -79,12 +79,13 @@ def user(
 ) -> None:
     """Sign or renew a certificate for a user or program, and assign a role."""
     grant = parse_grant(role)
-    made = _issue(directory, name, (), days, grant)
+    issued = _issue(directory, name, (), days, grant)
     files = (
-        f"PRIMACY_CTL_TLS_CERT_FILE={made.cert} PRIMACY_CTL_TLS_KEY_FILE={made.key} PRIMACY_CTL_TLS_CA_FILE={made.ca}"
+        f"PRIMACY_CTL_TLS_CERT_FILE={issued.cert} PRIMACY_CTL_TLS_KEY_FILE={issued.key} "
+        f"PRIMACY_CTL_TLS_CA_FILE={issued.ca}"
     )
-    heading = line(good("signed"), f" {made.cert} for {days} days, with the role {grant}; settings for `primacy`:")
-    show(output, [heading, line(f"  {files}")], _value(made, grant))
+    heading = line(good("signed"), f" {issued.cert} for {days} days, with the role {grant}; settings for `primacy`:")
+    show(output, [heading, line(f"  {files}")], _value(issued, grant))
 
 
 @app.command()
@@ -104,19 +105,19 @@ def _issue(directory: Path, name: str, hosts: tuple[str, ...], days: int, grant:
     if read_roles(directory).role_of([typed(name)]) is Role.REVOKED:
         raise CtlError(f"{name} was revoked, and its old certificate would work again: take another name", Exit.REFUSED)
     try:
-        made = Authority(directory).issue(name, hosts, timedelta(days=days), is_server=grant.role is Role.NODE)
+        certificate = Authority(directory).issue(name, hosts, timedelta(days=days), is_server=grant.role is Role.NODE)
     except FileNotFoundError:
         raise CtlError(f"{directory} has no authority: run `primacy certs init` first", Exit.NOT_FOUND) from None
     except OSError as error:
         raise unusable(directory, error) from None
     change_roles(directory, lambda roles: roles.granting(name, grant))
-    return made
+    return certificate
 
 
-def _value(made: Certificate, grant: Grant) -> dict[str, object]:
+def _value(certificate: Certificate, grant: Grant) -> dict[str, object]:
     return {
-        "cert_file": str(made.cert),
-        "key_file": str(made.key),
-        "ca_file": str(made.ca),
+        "cert_file": str(certificate.cert),
+        "key_file": str(certificate.key),
+        "ca_file": str(certificate.ca),
         "role": str(grant),
     }

@@ -109,11 +109,11 @@ async def leader_status(suite: Suite) -> pb.GetStatusResponse:
 async def find_member(suite: Suite, text: str) -> pb.Member:
     """Return the member with a name or id, or raise `CtlError`."""
     status = await leader_status(suite)
-    found = [member for member in status.members if text in (member.name, str(member.member_id))]
-    if not found:
+    matches = [member for member in status.members if text in (member.name, str(member.member_id))]
+    if not matches:
         names = ", ".join(f"{member.name} ({member.member_id})" for member in status.members)
         raise CtlError(f"no member has the name or id {text!r}; the group has {names or 'no members'}", Exit.NOT_FOUND)
-    return found[0]
+    return matches[0]
 
 
 @command(consensus, timeout="2s")
@@ -124,17 +124,17 @@ async def status(session: CommandSession) -> Exit:
     trip, clock and store; then problems and warnings. If the leader does not respond, shows another member's view. Exit
     code 5 if there is a problem.
     """
-    found = await leader_status(session.suite)
-    session.show(lambda: group_lines(found), found)
-    return Exit.WRONG if found.blockers else Exit.OK
+    response = await leader_status(session.suite)
+    session.show(lambda: group_lines(response), response)
+    return Exit.WRONG if response.blockers else Exit.OK
 
 
 @command(consensus, timeout="2s")
 async def members(session: CommandSession) -> None:
     """List the members: name, id, kind, endpoints, site, preference."""
-    found = await leader_status(session.suite)
-    value = {"members": list(found.members), "configuration_index": str(found.configuration_index)}
-    session.show(lambda: member_lines(found.members), value)
+    response = await leader_status(session.suite)
+    value = {"members": list(response.members), "configuration_index": str(response.configuration_index)}
+    session.show(lambda: member_lines(response.members), value)
 
 
 @command(consensus, timeout="5s")
@@ -174,10 +174,10 @@ async def promote(
     options: RequestOptions, session: CommandSession, member: MemberArgument, force: ForceOption = False
 ) -> None:
     """Promote a learner to a voter. Refused until it has caught up."""
-    found = await find_member(session.suite, member)
-    request = pb.PromoteMemberRequest(member_id=found.member_id, force=force, **options.fields)
+    target = await find_member(session.suite, member)
+    request = pb.PromoteMemberRequest(member_id=target.member_id, force=force, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.PromoteMember, request))
-    _show_change(session, f"{found.name} is now a voter", request, done)
+    _show_change(session, f"{target.name} is now a voter", request, done)
 
 
 @command(consensus, timeout="10s")
@@ -185,10 +185,10 @@ async def remove(
     options: RequestOptions, session: CommandSession, member: MemberArgument, force: ForceOption = False
 ) -> None:
     """Remove a member permanently: its id is never reused. If it is the leader, leadership is transferred first."""
-    found = await find_member(session.suite, member)
-    request = pb.RemoveMemberRequest(member_id=found.member_id, force=force, **options.fields)
+    target = await find_member(session.suite, member)
+    request = pb.RemoveMemberRequest(member_id=target.member_id, force=force, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.RemoveMember, request))
-    _show_change(session, f"{found.name} was removed", request, done)
+    _show_change(session, f"{target.name} was removed", request, done)
 
 
 @command(consensus, timeout="10s")
@@ -207,9 +207,9 @@ async def update(
     """Change the attributes of a member; omitted options leave them unchanged."""
     if not any((raft_endpoint, api_endpoint, recovery_endpoint, site)) and preference is None:
         raise CtlError("nothing to change; use --preference, --site or an endpoint", Exit.USAGE)
-    found = await find_member(session.suite, member)
+    target = await find_member(session.suite, member)
     change = pb.Member(
-        member_id=found.member_id,
+        member_id=target.member_id,
         raft_endpoint=raft_endpoint,
         api_endpoint=api_endpoint,
         recovery_endpoint=recovery_endpoint,
@@ -218,7 +218,7 @@ async def update(
     )
     request = pb.UpdateMemberRequest(member=change, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.UpdateMember, request))
-    _show_change(session, f"{found.name} was updated", request, done)
+    _show_change(session, f"{target.name} was updated", request, done)
 
 
 def _show_change(session: CommandSession, text: str, request: Any, done: Any) -> None:
@@ -232,8 +232,8 @@ async def replace(new: NewMember, options: RequestOptions, session: CommandSessi
     Returns as soon as the group has recorded the replacement. The leader then completes it, even after a change of
     leader. `primacy consensus status` shows its progress.
     """
-    found = await find_member(session.suite, old)
-    request = pb.ReplaceMemberRequest(old_member_id=found.member_id, new_member=new.member, **options.fields)
+    old_member = await find_member(session.suite, old)
+    request = pb.ReplaceMemberRequest(old_member_id=old_member.member_id, new_member=new.member, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.ReplaceMember, request))
     session.show(lambda: replacement_lines(done.replacement, done.warnings, request.validate_only), done)
 
@@ -339,13 +339,15 @@ async def settings(
         election_max=parse_optional_span(election_max),
         clock_drift_ppm=clock_drift_ppm,
     )
-    found: pb.GetGroupSettingsResponse | pb.SetGroupSettingsResponse
+    response: pb.GetGroupSettingsResponse | pb.SetGroupSettingsResponse
     if wanted.ByteSize():
         request = pb.SetGroupSettingsRequest(settings=wanted, **options.fields)
-        found = await session.suite.leader(GROUP.call(lambda stub: stub.SetGroupSettings, request))
+        response = await session.suite.leader(GROUP.call(lambda stub: stub.SetGroupSettings, request))
     else:
-        found = await session.suite.first(GROUP.call(lambda stub: stub.GetGroupSettings, pb.GetGroupSettingsRequest()))
-    session.show(lambda: settings_lines(found.settings, found.log_index), found)
+        response = await session.suite.first(
+            GROUP.call(lambda stub: stub.GetGroupSettings, pb.GetGroupSettingsRequest())
+        )
+    session.show(lambda: settings_lines(response.settings, response.log_index), response)
 
 
 @command(consensus, timeout="10s")

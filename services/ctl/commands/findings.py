@@ -56,12 +56,12 @@ async def findings(
         session.show(lambda: changes_lines(past.changes), past)
         return Exit.OK
     least = analysis_pb2.SEVERITY_INFO if advice else analysis_pb2.SEVERITY_UNSPECIFIED
-    found = await list_findings(suite, cluster, least)
-    staleness = found.staleness.ToTimedelta() if found.HasField("staleness") else None
-    blocked = await blocked_findings(suite) if found.findings and session.output is OutputFormat.TEXT else []
-    lost = () if everything else found.lost_data_centers
-    session.show(lambda: findings_lines(found.findings, staleness, utc_now(), blocked, lost), found)
-    if any(map(is_alarm, found.findings)):
+    response = await list_findings(suite, cluster, least)
+    staleness = response.staleness.ToTimedelta() if response.HasField("staleness") else None
+    blocked = await blocked_findings(suite) if response.findings and session.output is OutputFormat.TEXT else []
+    lost = () if everything else response.lost_data_centers
+    session.show(lambda: findings_lines(response.findings, staleness, utc_now(), blocked, lost), response)
+    if any(map(is_alarm, response.findings)):
         return Exit.WRONG
     return Exit.OK if is_fresh(staleness) else Exit.UNAVAILABLE
 
@@ -108,10 +108,10 @@ async def blockers(
         session.show(lambda: attempts_lines(ended.attempts), ended)
         return Exit.OK
     request = recovery_pb2.ListBlockersRequest(cluster_id=cluster)
-    found = await session.suite.first(RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False), nodes)
+    response = await session.suite.first(RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False), nodes)
     nothing = [line(good("no recovery is blocked"))]
-    session.show(lambda: blockers_lines(found.blocked, utc_now()) or nothing, found)
-    return Exit.WRONG if found.blocked else Exit.OK
+    session.show(lambda: blockers_lines(response.blocked, utc_now()) or nothing, response)
+    return Exit.WRONG if response.blocked else Exit.OK
 
 
 @command()

@@ -22,17 +22,17 @@ async def list_hosts(session: CommandSession) -> None:
 
     Each node resolves names itself: select one with --nodes.
     """
-    found = await session.suite.all(DISCOVERY, lambda stub: stub.ListNames, pb.ListNamesRequest())
-    session.show(lambda: host_lines(found.names), found)
+    response = await session.suite.all(DISCOVERY, lambda stub: stub.ListNames, pb.ListNamesRequest())
+    session.show(lambda: host_lines(response.names), response)
 
 
 @command(app, "resolve")
 async def resolve_host(session: CommandSession, endpoint: Annotated[str, typer.Argument(metavar="HOST:PORT")]) -> Exit:
     """Resolve a host name on a node now, and check whether the port accepts connections. Exit code 5 if it does not."""
     request = pb.ResolveRequest(endpoint=parse_endpoint(endpoint), connect=True)
-    found = await session.suite.first(DISCOVERY.call(lambda stub: stub.Resolve, request))
-    session.show(lambda: resolved_lines(found), found)
-    return Exit.OK if found.connected else Exit.WRONG
+    response = await session.suite.first(DISCOVERY.call(lambda stub: stub.Resolve, request))
+    session.show(lambda: resolved_lines(response), response)
+    return Exit.OK if response.connected else Exit.WRONG
 
 
 @command(app, "clear")
@@ -44,6 +44,6 @@ async def clear_hosts(
     request = pb.ClearNamesRequest(host=host)
     call = DISCOVERY.call(lambda stub: stub.ClearNames, request)
     answers = await session.suite.every(call, await known_nodes(session.suite))
-    told = {str(answer.node): answer.value.cleared_count if answer.value else answer.error for answer in answers}
-    session.show(lambda: cleared_lines(told), {"nodes": {node: str(value) for node, value in told.items()}})
+    counts = {str(answer.node): answer.value.cleared_count if answer.value else answer.error for answer in answers}
+    session.show(lambda: cleared_lines(counts), {"nodes": {node: str(value) for node, value in counts.items()}})
     return Exit.OK if all(answer.value is not None for answer in answers) else Exit.WRONG

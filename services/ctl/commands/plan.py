@@ -74,9 +74,9 @@ async def plan(
         target=parse_endpoint(target) if target else None,
     )
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
-    found = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
-    session.show(lambda: plan_lines(found, held_back), found)
-    return Exit.OK if found.HasField("chosen") and not found.refusal else Exit.REFUSED
+    failover_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
+    session.show(lambda: plan_lines(failover_plan, held_back), failover_plan)
+    return Exit.OK if failover_plan.HasField("chosen") and not failover_plan.refusal else Exit.REFUSED
 
 
 async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
@@ -113,6 +113,6 @@ async def preflight(
     checked.
     """
     request = discovery_pb2.PreflightRequest(cluster=cluster)
-    found = await session.suite.first(DISCOVERY.call(lambda stub: stub.Preflight, request))
-    session.show(lambda: preflight_lines(found), found)
-    return Exit.WRONG if would_break(found) else Exit.OK
+    response = await session.suite.first(DISCOVERY.call(lambda stub: stub.Preflight, request))
+    session.show(lambda: preflight_lines(response), response)
+    return Exit.WRONG if would_break(response) else Exit.OK

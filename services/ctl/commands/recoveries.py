@@ -146,7 +146,7 @@ async def recoveries(
     request = pb.ListRecoveriesRequest(
         cluster=cluster,
         instance=parse_endpoint(instance) if instance else None,
-        states=[each.value_on_the_wire for each in state or ()],
+        states=[choice.value_on_the_wire for choice in state or ()],
         automatic=None if requested is None else not requested,
         unacknowledged=unacknowledged,
         page_size=limit,
@@ -156,8 +156,8 @@ async def recoveries(
     if recovery_id:
         return await _show_one(session, await _whole_id(session.suite, recovery_id), watch=watch)
     if not watch:
-        found = await list_recoveries(session.suite, request)
-        session.show(lambda: recoveries_lines(found), {"recoveries": found})
+        records = await list_recoveries(session.suite, request)
+        session.show(lambda: recoveries_lines(records), {"recoveries": records})
         return Exit.OK
     async for recovery in changes(session.suite, request):
         session.show(partial(recoveries_lines, (recovery,)), recovery)
@@ -177,10 +177,10 @@ async def _whole_id(suite: Suite, start: str) -> str:
     if len(start) >= _ID_LENGTH or not _START.fullmatch(start):
         return parse_uuid(start, "ID")
     known = await list_recoveries(suite, pb.ListRecoveriesRequest(page_size=_MOST))
-    found = [recovery.recovery_id for recovery in known if recovery.recovery_id.startswith(start.lower())]
-    if len(found) != 1:
-        raise CtlError(f"{len(found) or 'no'} recoveries have an id that starts with {start!r}", Exit.NOT_FOUND)
-    return found[0]
+    matches = [recovery.recovery_id for recovery in known if recovery.recovery_id.startswith(start.lower())]
+    if len(matches) != 1:
+        raise CtlError(f"{len(matches) or 'no'} recoveries have an id that starts with {start!r}", Exit.NOT_FOUND)
+    return matches[0]
 
 
 async def _show_one(session: CommandSession, recovery_id: str, *, watch: bool) -> Exit:
@@ -279,11 +279,11 @@ async def cancel(
     wait_s = parse_seconds(wait_timeout)
     request = pb.CancelRecoveryRequest(requested_by=requester(), reason=reason)
     request.recovery_id = await _whole_id(session.suite, recovery_id)
-    found = (await session.suite.leader(RECOVERY.call(lambda stub: stub.CancelRecovery, request))).recovery
+    recovery = (await session.suite.leader(RECOVERY.call(lambda stub: stub.CancelRecovery, request))).recovery
     if not wait:
-        session.show(lambda: [line("recovery ", strong(found.recovery_id), " is being rolled back")], found)
+        session.show(lambda: [line("recovery ", strong(recovery.recovery_id), " is being rolled back")], recovery)
         return Exit.OK
-    ended = await until_ended(session.suite, found.recovery_id, wait_s)
+    ended = await until_ended(session.suite, recovery.recovery_id, wait_s)
     session.show(lambda: recovery_lines(ended), ended)
     return Exit.OK if ended.state == pb.Recovery.STATE_CANCELLED else Exit.WRONG
 
@@ -300,22 +300,22 @@ async def send_test(session: CommandSession) -> Exit:
     call = NOTIFICATIONS.call(lambda stub: stub.SendTest, notification_pb2.SendTestRequest())
     answers = await session.suite.every(call, await known_nodes(session.suite))
     results = [
-        (str(answer.node), each.target, each.clusters, each.severity, each.error)
+        (str(answer.node), result.target, result.clusters, result.severity, result.error)
         for answer in answers
         if answer.value is not None
-        for each in answer.value.results
+        for result in answer.value.results
     ]
     unreached = [(str(answer.node), "", "", "", str(answer.error)) for answer in answers if answer.error is not None]
     names = ("node", "target", "clusters", "severity", "error")
-    found = [dict(zip(names, each, strict=True)) for each in (*results, *unreached)]
-    session.show(lambda: _sent_lines(found), {"results": found})
-    return Exit.WRONG if any(each["error"] for each in found) else Exit.OK
+    deliveries = [dict(zip(names, row, strict=True)) for row in (*results, *unreached)]
+    session.show(lambda: _sent_lines(deliveries), {"results": deliveries})
+    return Exit.WRONG if any(delivery["error"] for delivery in deliveries) else Exit.OK
 
 
 def _sent_lines(results: Sequence[Mapping[str, str]]) -> list[Line]:
     if not results:
         return [line(warn("no targets"), ": set PRIMACY_RECOVERY_NOTIFY_FILE to a file that lists them")]
-    return [_sent_line(each) for each in results]
+    return [_sent_line(result) for result in results]
 
 
 def _sent_line(result: Mapping[str, str]) -> Line:

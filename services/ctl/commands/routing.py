@@ -53,13 +53,13 @@ async def haproxy(
         raise CtlError(str(error), Exit.USAGE) from None
     if (certificate is None) is not (ca_file is None):
         raise CtlError("--certificate and --ca-file must be used together", Exit.USAGE)
-    found = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
+    backends = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
     gateways = Gateways(
         tuple([node.endpoint(Service.GATEWAY) for node in await known_nodes(session.suite)]),
         check_port,
         "" if certificate is None else f" ssl verify required ca-file {ca_file} crt {certificate}",
     )
-    text = configuration(gateways, found, listen, max_lag)
+    text = configuration(gateways, backends, listen, max_lag)
     print(json_line({"configuration": text}) if session.output is OutputFormat.JSON else text, end="")
 
 
@@ -69,5 +69,5 @@ async def _cluster(suite: Suite, name: str) -> RoutedCluster:
     if not snapshot.clusters:
         raise CtlError(f"unknown cluster {name}", Exit.NOT_FOUND)
     cluster = snapshot.clusters[0]
-    endpoints = sorted((each.endpoint.host, each.endpoint.port) for each in snapshot.instances)
+    endpoints = sorted((instance.endpoint.host, instance.endpoint.port) for instance in snapshot.instances)
     return RoutedCluster(cluster.alias or cluster.cluster_id, tuple(endpoints))

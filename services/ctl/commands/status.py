@@ -94,14 +94,14 @@ async def status(
     committed/applied, health.
     """
     asked = await known_nodes(session.suite)
-    found, fleet_facts, blocked = await asyncio.gather(
+    nodes, fleet_facts, blocked = await asyncio.gather(
         asyncio.gather(*(node_status(session.suite, node) for node in asked)),
         _facts(session.suite),
         blocked_findings(session.suite),
     )
-    if all(node.group is None and SERVING not in node.health.values() for node in found):
-        raise CtlError(f"no node responds: {found[0].error}", Exit.UNAVAILABLE)
-    fleet = FleetStatus(found, **fleet_facts)
+    if all(node.group is None and SERVING not in node.health.values() for node in nodes):
+        raise CtlError(f"no node responds: {nodes[0].error}", Exit.UNAVAILABLE)
+    fleet = FleetStatus(nodes, **fleet_facts)
     session.show(lambda: _lines(fleet, blocked, full=full), _value(fleet, blocked))
     return _exit(fleet, blocked)
 
@@ -141,14 +141,14 @@ async def _facts(suite: Suite) -> dict[str, Any]:
     policies = suite.all(REGISTRY, lambda stub: stub.ListPolicies, registry_pb2.ListPoliciesRequest())
     leading = await leader_first(suite)
     standing = suite.first(policy, leading)
-    found, known, held, narrow = await asyncio.gather(
+    findings, known, held, narrow = await asyncio.gather(
         _or_none(list_findings(suite)), _or_none(clusters), _or_none(standing), _or_none(policies)
     )
-    stale = found is None or not found.HasField("staleness")
+    stale = findings is None or not findings.HasField("staleness")
     return {
-        "findings": None if found is None else found.findings,
-        "lost": () if found is None else found.lost_data_centers,
-        "staleness": None if stale or found is None else found.staleness.ToTimedelta(),
+        "findings": None if findings is None else findings.findings,
+        "lost": () if findings is None else findings.lost_data_centers,
+        "staleness": None if stale or findings is None else findings.staleness.ToTimedelta(),
         "clusters": None if known is None else known.clusters,
         "standing": held,
         "policies": None if narrow is None else narrow.policies,

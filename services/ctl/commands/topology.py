@@ -100,13 +100,13 @@ async def topology(
         known = (await session.suite.all(DISCOVERY, lambda stub: stub.ListClusters, request)).clusters
         if choice or len(known) > _MANY:
             within = await _clusters_in(session.suite, data_center) if data_center else None
-            found = chosen_clusters(known, await _findings(session.suite), name=name, problems=problems, within=within)
-            session.renderer.print(clusters_lines(found, limit))
+            chosen = chosen_clusters(known, await _findings(session.suite), name=name, problems=problems, within=within)
+            session.renderer.print(clusters_lines(chosen, limit))
             return Exit.OK
     if not watch:
         _show(session, output, await _ask(session.suite, cluster))
         return Exit.OK
-    return await _watch(session.suite, cluster, lambda found: _show(session, output, found, anew=True))
+    return await _watch(session.suite, cluster, lambda latest: _show(session, output, latest, anew=True))
 
 
 def _from_file(name: str) -> topology_pb2.TopologySnapshot:
@@ -118,12 +118,12 @@ def _from_file(name: str) -> topology_pb2.TopologySnapshot:
 
 async def _clusters_in(suite: Suite, data_center: str) -> set[str]:
     """Return the ids of the clusters with a server in a data centre."""
-    found = await suite.all(
+    response = await suite.all(
         DISCOVERY,
         lambda stub: stub.ListInstances,
         discovery_pb2.ListInstancesRequest(filter=discovery_pb2.InstanceFilter(data_center=data_center)),
     )
-    return {each.cluster_id for each in found.instances}
+    return {instance.cluster_id for instance in response.instances}
 
 
 async def _findings(suite: Suite) -> Sequence[analysis_pb2.Finding]:
@@ -152,14 +152,14 @@ async def _watch(suite: Suite, cluster: str, show: Callable[[topology_pb2.Topolo
     return Exit.OK
 
 
-def _show(session: CommandSession, form: Form, found: topology_pb2.TopologySnapshot, *, anew: bool = False) -> None:
+def _show(session: CommandSession, form: Form, snapshot: topology_pb2.TopologySnapshot, *, anew: bool = False) -> None:
     match form:
         case Form.TEXT:
-            session.renderer.print(topology_lines(snapshot_from_proto(found)), anew=anew)
+            session.renderer.print(topology_lines(snapshot_from_proto(snapshot)), anew=anew)
         case Form.JSON:
-            print(json_line(found), flush=True)
+            print(json_line(snapshot), flush=True)
         case _:
-            print(_PICTURES[form](snapshot_from_proto(found)), flush=True)
+            print(_PICTURES[form](snapshot_from_proto(snapshot)), flush=True)
 
 
 @command(timeout="60s")
@@ -193,13 +193,18 @@ def discovered_lines(
 
     Other commands accept the server only by the endpoint under which it is known.
     """
-    found = max((list(answer.value.found) for answer in answers if answer.value), key=len)
+    discovered = max((list(answer.value.found) for answer in answers if answer.value), key=len)
     knowing = [str(answer.node) for answer in answers if answer.value]
-    head = line(good(f"{len(found)} instances"), " known to ", strong(", ".join(knowing)))
+    head = line(good(f"{len(discovered)} instances"), " known to ", strong(", ".join(knowing)))
     failed = [line(bad(str(answer.node)), f": {answer.error}") for answer in answers if answer.error]
     names = {endpoint_text(answer.value.instance.endpoint) for answer in answers if answer.value} - {"-"}
     other = [line(endpoint_text(asked), " is known as ", strong(name)) for name in names - {endpoint_text(asked)}]
-    return [head, *indent([line(endpoint_text(endpoint)) for endpoint in found]), *sorted(other, key=plain), *failed]
+    return [
+        head,
+        *indent([line(endpoint_text(endpoint)) for endpoint in discovered]),
+        *sorted(other, key=plain),
+        *failed,
+    ]
 
 
 @command()
@@ -214,12 +219,12 @@ async def forget(
     request = discovery_pb2.ForgetRequest(endpoint=parse_endpoint(instance))
     call = DISCOVERY.call(lambda stub: stub.Forget, request, passed_on=False)
     answers = await session.suite.every(call, await known_nodes(session.suite))
-    errors = {str(each.node): each.error for each in answers if each.error is not None}
+    errors = {str(answer.node): answer.error for answer in answers if answer.error is not None}
     if len(errors) == len(answers):
         raise next(iter(errors.values()))
     failed = {node: str(error) for node, error in errors.items() if error.exit_code is not Exit.NOT_FOUND}
-    told = line(good("forgotten"), ": ", strong(instance))
-    lines = [told, *indent([line(bad(node), f": {error}") for node, error in failed.items()])]
+    message = line(good("forgotten"), ": ", strong(instance))
+    lines = [message, *indent([line(bad(node), f": {error}") for node, error in failed.items()])]
     session.show(lambda: lines, {"forgotten": instance, "errors": failed})
     return Exit.WRONG if failed else Exit.OK
 
@@ -236,14 +241,14 @@ async def primaries(
     if watch:
         await _watch_primaries(session)
     else:
-        found = await list_primaries(session.suite)
-        session.show(lambda: primaries_lines(found), {"primaries": found})
+        published = await list_primaries(session.suite)
+        session.show(lambda: primaries_lines(published), {"primaries": published})
 
 
 async def list_primaries(suite: Suite) -> list[consensus_pb2.Primary]:
     """Return all entries of the directory, by alias."""
-    found = await suite.all(REGISTRY, lambda stub: stub.ListPrimaries, consensus_pb2.ListPrimariesRequest())
-    return list(found.primaries)
+    response = await suite.all(REGISTRY, lambda stub: stub.ListPrimaries, consensus_pb2.ListPrimariesRequest())
+    return list(response.primaries)
 
 
 async def _watch_primaries(session: CommandSession) -> None:

@@ -115,7 +115,7 @@ async def _supervise(options: SuiteOptions, output: OutputFormat) -> bool:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, supervisor.stop)
-    greeting = asyncio.create_task(_greet(supervisor, options, output))
+    greeting = asyncio.create_task(_print_when_ready(supervisor, options, output))
     try:
         return await supervisor.run()
     finally:
@@ -123,7 +123,7 @@ async def _supervise(options: SuiteOptions, output: OutputFormat) -> bool:
         show(output, [line("stopped")], {"event": "stopped"})
 
 
-async def _greet(supervisor: Supervisor, options: SuiteOptions, output: OutputFormat) -> None:
+async def _print_when_ready(supervisor: Supervisor, options: SuiteOptions, output: OutputFormat) -> None:
     await supervisor.all_listen()
     where = ",".join(str(node) for node in nodes_of(options))
     words = line(good("all listen"), "; try: ", strong(f"primacy status --nodes {where}"), "; Ctrl-C stops")

@@ -95,7 +95,7 @@ def _arrow(arrow: Arrow) -> str:
 
 def _escaped(text: str) -> str:
     """Return a text with all characters escaped that Mermaid or HTML would interpret."""
-    return "".join(f"#{ord(each)};" if each in '"#&;<>`|[]{}()\\' else each for each in text)
+    return "".join(f"#{ord(char)};" if char in '"#&;<>`|[]{}()\\' else char for char in text)
 
 
 _WIDTH: Final = 330.0

@@ -73,8 +73,8 @@ def _frame(cluster: Cluster | None, instances: Sequence[Instance]) -> Frame:
 def walk(branch: Branch) -> Iterator[Branch]:
     """Yield a branch and all its descendants, sources before their replicas."""
     yield branch
-    for each in branch.replicas:
-        yield from walk(each)
+    for replica in branch.replicas:
+        yield from walk(replica)
 
 
 def _title(cluster: Cluster | None) -> str:
@@ -92,9 +92,9 @@ def _card(
 ) -> Card:
     written = notes(instance, parent, known.keys())
     facts = plain(bracket(instance))[1:-1].removeprefix("-,").replace(",", ", ")
-    told = tuple(printable(span.text) for span in written if span.text.strip())
+    texts = tuple(printable(span.text) for span in written if span.text.strip())
     tone = _worst((status(instance), *written))
-    return Card(instance.key, printable(str(instance.key)), printable(facts), told, tone, instance.key == primary)
+    return Card(instance.key, printable(str(instance.key)), printable(facts), texts, tone, instance.key == primary)
 
 
 def _worst(spans: Line) -> Mood:

@@ -123,7 +123,7 @@ def _members(options: SuiteOptions) -> str:
 def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Service, members: str) -> ProcessSpec:
     settings = {"NODE": name, "LISTEN": node.endpoint(service), **_own_settings(options, name, node, service, members)}
     prefix = f"PRIMACY_{service.name}_"
-    settings |= _set_apart(options, prefix, name, node)
+    settings |= _per_node_settings(options, prefix, name, node)
     raft = (node.base_port + RAFT_OFFSET,) if service is Service.CONSENSUS else ()
     metrics = (int(settings[_METRICS].rpartition(":")[2]),) if _METRICS in settings else ()
     return ProcessSpec(
@@ -137,7 +137,7 @@ def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Servi
     )
 
 
-def _set_apart(options: SuiteOptions, prefix: str, name: str, node: NodeAddress) -> dict[str, str]:
+def _per_node_settings(options: SuiteOptions, prefix: str, name: str, node: NodeAddress) -> dict[str, str]:
     """Return settings that must differ between nodes, with a port and files for this node."""
     apart = {}
     host, _, port = options.environment.get(prefix + _METRICS, "").rpartition(":")

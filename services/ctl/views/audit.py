@@ -63,12 +63,12 @@ def _brief(text: str, without: str = "") -> str:
 def _words(name: str, value: Any) -> Iterator[str]:
     match value:
         case dict():
-            for key, each in value.items():
+            for key, element in value.items():
                 if key not in _NOT_SHOWN:
-                    yield from _words(str(key), each)
+                    yield from _words(str(key), element)
         case list():
-            for each in value:
-                yield from _words(name, each)
+            for element in value:
+                yield from _words(name, element)
         case False | "":
             pass
         case True:

@@ -43,9 +43,9 @@ def group_lines(group: pb.GetStatusResponse) -> list[Line]:
     return [
         _headline(group),
         *columns(rows),
-        *(_replacement_line(each) for each in group.replacements),
+        *(_replacement_line(replacement) for replacement in group.replacements),
         *(_hold_line(hold) for hold in group.holds),
-        *_trouble(group),
+        *_problem_lines(group),
     ]
 
 
@@ -109,7 +109,7 @@ def _notes(group: pb.GetStatusResponse, peer: pb.PeerStatus) -> list[Cell]:
     return notes
 
 
-def _trouble(group: pb.GetStatusResponse) -> list[Line]:
+def _problem_lines(group: pb.GetStatusResponse) -> list[Line]:
     blockers = [enum_code(pb.Blocker, blocker) for blocker in group.blockers]
     return [
         *(line(bad(code), ": ", BLOCKER_SENTENCES.get(code, "")) for code in blockers),
@@ -145,9 +145,9 @@ def _member_cells(member: pb.Member) -> Sequence[Cell]:
     )
 
 
-def changed_lines(said: str, members: Sequence[pb.Member], warnings: Sequence[str], dry_run: bool) -> list[Line]:
+def changed_lines(summary: str, members: Sequence[pb.Member], warnings: Sequence[str], dry_run: bool) -> list[Line]:
     """Return the result of a change, the resulting members, and warnings."""
-    head = line(warn("dry run, nothing was changed; result would be: "), said) if dry_run else line(good(said))
+    head = line(warn("dry run, nothing was changed; result would be: "), summary) if dry_run else line(good(summary))
     return [head, *member_lines(members), *(line(warn("warning"), f": {warning}") for warning in warnings)]
 
 

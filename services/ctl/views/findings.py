@@ -57,8 +57,8 @@ def counted_blockers(blocked: Sequence[recovery_pb2.BlockedFinding]) -> list[Lin
 
 def _blocked(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
     since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
-    said = f" blocked{since}: "
-    head = line(bad(entry.orchestrator_code), " ", endpoint_text(entry.instance), said, blocker_name(entry))
+    label = f" blocked{since}: "
+    head = line(bad(entry.orchestrator_code), " ", endpoint_text(entry.instance), label, blocker_name(entry))
     return [head, *indent(blocker_body(entry))]
 
 
@@ -82,7 +82,7 @@ def attempts_lines(attempts: Sequence[recovery_pb2.Attempt]) -> list[Line]:
     """Return one line per blocked or refused attempt: start, end, reason code, instance, requester, reason."""
     if not attempts:
         return [line("no recovery was blocked or refused since this node was started")]
-    return columns([_attempt(each) for each in attempts])
+    return columns([_attempt(attempt) for attempt in attempts])
 
 
 def _attempt(attempt: recovery_pb2.Attempt) -> tuple[Cell, ...]:
@@ -173,7 +173,7 @@ def _blockers(
     finding: analysis_pb2.Finding, entries: Sequence[recovery_pb2.BlockedFinding], now: datetime
 ) -> list[Line]:
     """Return what blocks the recovery for this finding."""
-    return blockers_lines([each for each in entries if each.orchestrator_code == finding.orchestrator_code], now)
+    return blockers_lines([entry for entry in entries if entry.orchestrator_code == finding.orchestrator_code], now)
 
 
 def _remedy(finding: analysis_pb2.Finding) -> list[Line]:
@@ -295,7 +295,9 @@ def explain_lines(
         blocked: Blocked findings of the same instances; None = no recovery service responded.
         full: For rules and warnings that do not apply, also show the conditions that are met.
     """
-    return drawn(explanation_tree(each, _of(each, blocked), now, full=full) for each in explanations)
+    return drawn(
+        explanation_tree(explanation, _of(explanation, blocked), now, full=full) for explanation in explanations
+    )
 
 
 def _of(explanation: analysis_pb2.Explanation, blocked: Blocked | None) -> Blocked | None:
@@ -308,12 +310,12 @@ def explanation_tree(
     """Return the verdict about one instance with its evidence and consequences; arguments as above."""
     finding = explanation.finding
     healthy = finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM and not finding.structure_warnings
-    found = [*([] if healthy else [finding]), *explanation.others]
-    name = bad(", ".join(map(finding_name, found))) if found else good("no problem")
+    findings = [*([] if healthy else [finding]), *explanation.others]
+    name = bad(", ".join(map(finding_name, findings))) if findings else good("no problem")
     parts: list[TreeLine | Cell] = [finding.description] if finding.description and not healthy else []
     parts += [
-        tree_line(line(bad(finding_name(each)), f": {each.description}"), [line("fix: ", each.remedy)])
-        for each in explanation.others
+        tree_line(line(bad(finding_name(finding)), f": {finding.description}"), [line("fix: ", finding.remedy)])
+        for finding in explanation.others
     ]
     parts.append(counts_line(finding.counts))
     if explanation.witnesses:
@@ -370,7 +372,7 @@ def _kind(rule: analysis_pb2.RuleTrace) -> str:
 
 def _conditions(trace: analysis_pb2.RuleTrace | analysis_pb2.WarningTrace, *, full: bool) -> Iterator[Cell]:
     """Yield the conditions of a rule that applies; otherwise only those that are not met, unless `full` is set."""
-    return (_condition(each) for each in trace.conditions if full or trace.holds or not each.holds)
+    return (_condition(condition) for condition in trace.conditions if full or trace.holds or not condition.holds)
 
 
 def _condition(condition: analysis_pb2.ConditionTrace) -> Cell:

@@ -44,7 +44,7 @@ def configuration(gateways: Gateways, clusters: Sequence[RoutedCluster], listen:
             re.sub(r"[^\w.:-]", "_", cluster.name, flags=re.ASCII),
             quote(cluster.name, safe=":").replace("%", "%%"),
         )
-        servers = "\n".join(f"    server {_server(*each)}" for each in cluster.instances)
+        servers = "\n".join(f"    server {_server(*instance)}" for instance in cluster.instances)
         values = {"name": name, "path": path, "port": gateways.check_port, "servers": servers, "wait": _WAIT}
         primary, replicas = (f"{host}:{first + 2 * number + offset}" for offset in (0, 1))
         parts += [
@@ -55,7 +55,9 @@ def configuration(gateways: Gateways, clusters: Sequence[RoutedCluster], listen:
 
 
 def _gateway_servers(gateways: Gateways) -> str:
-    return "\n".join(f"    server node{n} {each}{gateways.tls}" for n, each in enumerate(gateways.endpoints, start=1))
+    return "\n".join(
+        f"    server node{n} {endpoint}{gateways.tls}" for n, endpoint in enumerate(gateways.endpoints, start=1)
+    )
 
 
 def _server(host: str, port: int) -> str:

@@ -72,9 +72,9 @@ def recovery_lines(recovery: pb.Recovery, trace_url: str = "") -> list[Line]:
     return [
         line("recovery ", strong(recovery.recovery_id), " ", recovery_state(recovery), ": ", strong(_what(recovery))),
         *_facts(recovery),
-        *_found(recovery),
-        *section("policy", [line(each) for each in recovery.policy]),
-        *section("gates", [_gate(each) for each in recovery.gates]),
+        *_trigger_lines(recovery),
+        *section("policy", [line(sentence) for sentence in recovery.policy]),
+        *section("gates", [_gate(gate) for gate in recovery.gates]),
         *section("candidates", candidate_lines(recovery.candidates)),
         *section("steps", steps_lines(recovery)),
         *section("stopped because of a lost lease", [_stop(stop) for stop in recovery.stops]),
@@ -94,16 +94,16 @@ def _trace(recovery: pb.Recovery, trace_url: str) -> Line:
     return line(dim(f"trace {trace_url.format(trace_id=trace_id) if trace_url else trace_id}"))
 
 
-def _found(recovery: pb.Recovery) -> list[Line]:
+def _trigger_lines(recovery: pb.Recovery) -> list[Line]:
     """Return the finding, its time, and the reason of the request."""
-    told = []
+    lines = []
     if recovery.description:
-        found = f" at {time_text(recovery.detect_time)}" if recovery.HasField("detect_time") else ""
-        told.append(line(strong("finding"), f"{found}: {recovery.description}"))
+        when = f" at {time_text(recovery.detect_time)}" if recovery.HasField("detect_time") else ""
+        lines.append(line(strong("finding"), f"{when}: {recovery.description}"))
     reason = recovery.terms.reason or recovery.change.reason
     if reason:
-        told.append(line(strong("reason"), f" {reason}"))
-    return told
+        lines.append(line(strong("reason"), f" {reason}"))
+    return lines
 
 
 def _unfenced(recovery: pb.Recovery) -> list[Line]:
@@ -168,13 +168,13 @@ def _what(recovery: pb.Recovery) -> str:
         return asked(recovery.change)
     failed = endpoint_text(recovery.failed)
     successor = endpoint_text(recovery.successor) if recovery.HasField("successor") else "?"
-    said = _SAID.get(recovery.kind, "{failed} -> {successor}")
-    return said.format(failed=failed, successor=successor)
+    template = _SUMMARIES.get(recovery.kind, "{failed} -> {successor}")
+    return template.format(failed=failed, successor=successor)
 
 
 _FAILOVER: Final = "failover {failed} -> {successor}"
 _MOVED: Final = "replicas of {failed} moved below {successor}"
-_SAID: Final = {
+_SUMMARIES: Final = {
     pb.RECOVERY_KIND_DEAD_PRIMARY: _FAILOVER,
     pb.RECOVERY_KIND_DEAD_CO_PRIMARY: _FAILOVER,
     pb.RECOVERY_KIND_FORCED_FAILOVER: _FAILOVER,

@@ -34,7 +34,7 @@ Cells = tuple[Cell, ...]
 def item_lines(kind: str, items: Sequence[Any]) -> list[Line]:
     """Return one line per item; `kind` is the name of its message, such as `Downtime`."""
     cells, nothing = _KINDS[kind]
-    rows = [(*cells(each), each.written.owner, dim(each.written.reason or "-")) for each in items]
+    rows = [(*cells(item), item.written.owner, dim(item.written.reason or "-")) for item in items]
     return columns(rows) or [line(nothing)]
 
 
@@ -129,10 +129,10 @@ def _switch(standing: policy_pb2.GetPolicyResponse) -> Line:
 def _brake(brake: policy_pb2.FleetBrake) -> Line:
     if not brake.count:
         return line("no brake: automatic promotions are not limited")
-    said = f"brake: after {brake.count} automatic promotions within {duration_text(brake.period)}, further ones pause"
+    text = f"brake: after {brake.count} automatic promotions within {duration_text(brake.period)}, further ones pause"
     if not brake.HasField("paused_until_time"):
-        return line(said)
-    return line(said, "; ", warn(f"paused until {time_text(brake.paused_until_time)}"))
+        return line(text)
+    return line(text, "; ", warn(f"paused until {time_text(brake.paused_until_time)}"))
 
 
 def why_held_back(standing: policy_pb2.GetPolicyResponse) -> str:

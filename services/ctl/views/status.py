@@ -86,8 +86,8 @@ def status_lines(
 ) -> list[Line]:
     """Return one line per node (`log` is committed/applied), then the problems; `blocked` None = not known."""
     counted = blocked is not None and len(blocked) > _LISTED and not full
-    told = counted_blockers(blocked or ()) if counted else blockers_lines(blocked, now)
-    return [*columns([_cells(node) for node in nodes]), *_trouble(nodes), *told]
+    blocked_lines = counted_blockers(blocked or ()) if counted else blockers_lines(blocked, now)
+    return [*columns([_cells(node) for node in nodes]), *_problem_lines(nodes), *blocked_lines]
 
 
 def _cells(status: NodeStatus) -> Sequence[Cell]:
@@ -122,8 +122,15 @@ def _lease(group: consensus_pb2.GetStatusResponse) -> Cell:
 
 
 def _quorum(group: consensus_pb2.GetStatusResponse) -> Cell:
-    text = f"quorum {group.quorum_have}/{group.quorum_need}"
+    text = _voters_in_contact(group)
+    if group.role == consensus_pb2.ROLE_FOLLOWER and group.quorum_have >= group.quorum_need:
+        return "has quorum"  # A follower counts only itself and the leader: "2 of 3" would suggest a failure.
     return text if group.quorum_have >= group.quorum_need else bad(text)
+
+
+def _voters_in_contact(group: consensus_pb2.GetStatusResponse) -> str:
+    voters = sum(member.kind == consensus_pb2.MEMBER_KIND_VOTER for member in group.members)
+    return f"{group.quorum_have} of {voters} {'voter' if voters == 1 else 'voters'}"
 
 
 def _health(health: Mapping[str, str]) -> Line:
@@ -132,7 +139,7 @@ def _health(health: Mapping[str, str]) -> Line:
     return line(bad("; ".join(failing))) if failing else line(good("all serving"))
 
 
-def _trouble(nodes: Sequence[NodeStatus]) -> list[Line]:
+def _problem_lines(nodes: Sequence[NodeStatus]) -> list[Line]:
     """Return the blockers that nodes report, and members whose applied states differ."""
     lines = []
     for node in nodes:
@@ -186,7 +193,7 @@ class FleetStatus:
     @property
     def alarms(self) -> list[analysis_pb2.Finding]:
         """Findings that need an operator's attention."""
-        return [each for each in self.findings or () if is_alarm(each)]
+        return [finding for finding in self.findings or () if is_alarm(finding)]
 
     @property
     def is_known(self) -> bool:
@@ -203,8 +210,8 @@ class FleetStatus:
     @property
     def refused(self) -> Sequence[discovery_pb2.RefusedEndpoint]:
         """Endpoints that a server reports and that a node ignores."""
-        reported = [each for node in self.nodes if node.probes is not None for each in node.probes.refused]
-        return list({endpoint_text(each.endpoint): each for each in reported}.values())
+        reported = [refusal for node in self.nodes if node.probes is not None for refusal in node.probes.refused]
+        return list({endpoint_text(refusal.endpoint): refusal for refusal in reported}.values())
 
     @property
     def has_old_readings(self) -> bool:
@@ -279,16 +286,18 @@ def _behind(nodes: Sequence[NodeStatus]) -> list[Cell]:
     ]
     if not behind:
         return []
-    old, poll, node = max(behind, key=lambda each: each[:2])
+    old, poll, node = max(behind, key=lambda entry: entry[:2])
     assert node.probes is not None
     pauses = f"{span_text(poll)} instead of {span_text(node.probes.poll_setting.ToTimedelta())}"
-    told = warn(f"; {node.node} is behind: it reads replicas every {pauses}")
-    return [told, bad(f", and the last reading of {_count(old, 'server')} is too old")] if old else [told]
+    warning = warn(f"; {node.node} is behind: it reads replicas every {pauses}")
+    return [warning, bad(f", and the last reading of {_count(old, 'server')} is too old")] if old else [warning]
 
 
 def refused_lines(refused: Sequence[discovery_pb2.RefusedEndpoint]) -> list[Line]:
     """Return a line for each ignored endpoint, with the reason; only the first ones if there are many."""
-    lines = columns([("ignored", endpoint_text(each.endpoint), each.reason) for each in refused[:_MOST_REFUSED]])
+    lines = columns(
+        [("ignored", endpoint_text(refusal.endpoint), refusal.reason) for refusal in refused[:_MOST_REFUSED]]
+    )
     rest = len(refused) - _MOST_REFUSED
     return [*lines, line(dim(f"and {rest} more: `GetDiscoveryStatus` has them all"))] if rest > 0 else lines
 
@@ -300,10 +309,10 @@ def _count(number: int, noun: str) -> str:
 def _findings(fleet: FleetStatus) -> Cell:
     if fleet.findings is None:
         return bad("not known: no analysis service responds")
-    critical = sum(each.severity == analysis_pb2.SEVERITY_CRITICAL for each in fleet.alarms)
+    critical = sum(alarm.severity == analysis_pb2.SEVERITY_CRITICAL for alarm in fleet.alarms)
     warnings = len(fleet.alarms) - critical
     rest = len(fleet.findings) - len(fleet.alarms)
-    told = [
+    counts = [
         text
         for number, text in (
             (critical, bad(f"{critical} critical")),
@@ -312,9 +321,9 @@ def _findings(fleet: FleetStatus) -> Cell:
         )
         if number
     ]
-    if not told:
+    if not counts:
         return good("none")
-    return line(*(cell for part in told for cell in (part, ", ")), dim("see `primacy findings`"))
+    return line(*(cell for part in counts for cell in (part, ", ")), dim("see `primacy findings`"))
 
 
 def _group(nodes: Sequence[NodeStatus]) -> Cell:
@@ -329,12 +338,12 @@ def _group(nodes: Sequence[NodeStatus]) -> Cell:
 
 
 def _fleet_quorum(nodes: Sequence[NodeStatus]) -> Cell:
-    """Return the number of voters in contact with the leader, and the number needed."""
+    """Return how many of the voters are in contact with the leader."""
     leading = [node.group for node in nodes if node.group and node.group.role == consensus_pb2.ROLE_LEADER]
     if not leading:
         return ""
     newest = max(leading, key=lambda group: group.term)
-    return f", quorum {newest.quorum_have}/{newest.quorum_need}"
+    return f", {_voters_in_contact(newest)}"
 
 
 def _automation(fleet: FleetStatus) -> Cell:
@@ -349,10 +358,10 @@ def _automation(fleet: FleetStatus) -> Cell:
         return line(warn(f"paused until {until}"), " after too many recoveries; ", dim("primacy acknowledge --all"))
     mode = enum_word(registry_pb2.Policy.Mode, standing.effective.mode)
     acts = standing.effective.mode == registry_pb2.Policy.MODE_ACT
-    said = good("on") if acts else warn(f"set to {mode}")
-    others = [each for each in fleet.policies or () if _holds_back(each)]
+    state = good("on") if acts else warn(f"set to {mode}")
+    others = [policy for policy in fleet.policies or () if _holds_back(policy)]
     names = ", ".join(map(_scope, others[:3])) + (f" and {len(others) - 3} more" if len(others) > 3 else "")
-    return line(said, *((", but not for ", warn(names)) if others else ()))
+    return line(state, *((", but not for ", warn(names)) if others else ()))
 
 
 def _holds_back(policy: registry_pb2.Policy) -> bool:

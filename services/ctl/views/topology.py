@@ -71,33 +71,33 @@ def chosen_clusters(
     for finding in findings:
         if is_alarm(finding):
             alarms[finding.cluster_id].append(finding)
-    found = [
+    entries = [
         (cluster, alarms.get(cluster.cluster_id, []))
         for cluster in clusters
         if (within is None or cluster.cluster_id in within) and name.lower() in _names(cluster)
     ]
-    wrong = [each for each in found if each[1] or each[0].problem_count or not each[0].HasField("primary")]
-    return sorted(wrong if problems else found, key=_rank)
+    wrong = [entry for entry in entries if entry[1] or entry[0].problem_count or not entry[0].HasField("primary")]
+    return sorted(wrong if problems else entries, key=_rank)
 
 
 def _names(cluster: topology_pb2.Cluster) -> str:
     return f"{cluster.alias} {cluster.domain} {endpoint_text(cluster.primary)}".lower()
 
 
-def _rank(each: tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]) -> tuple[int, bool, int, str, str]:
-    cluster, alarms = each
+def _rank(entry: tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]) -> tuple[int, bool, int, str, str]:
+    cluster, alarms = entry
     severity = max((finding.severity for finding in alarms), default=0)
     return -severity, cluster.HasField("primary"), -cluster.problem_count, cluster.alias, cluster.cluster_id
 
 
 def clusters_lines(
-    found: Sequence[tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]], most: int = LINES
+    clusters: Sequence[tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]], most: int = LINES
 ) -> list[Line]:
     """Return one line per chosen cluster, at most `most` (0 = all), then the number of omitted clusters."""
-    if not found:
+    if not clusters:
         return [line("no cluster matches")]
-    shown = found[: most or None]
-    left = len(found) - len(shown)
+    shown = clusters[: most or None]
+    left = len(clusters) - len(shown)
     rest = f"and {left} more; --problems, --name and --data-center filter the list, --limit 0 shows all"
     return [*columns([_row(cluster, alarms) for cluster, alarms in shown]), *([line(dim(rest))] if left else [])]
 
@@ -107,10 +107,10 @@ def _row(cluster: topology_pb2.Cluster, alarms: Sequence[analysis_pb2.Finding]) 
     role: Cell = f"primary {primary}" if primary else warn("no primary, or more than one")
     count = f"{cluster.instance_count} server{'' if cluster.instance_count == 1 else 's'}"
     problems: Cell = warn(f"{cluster.problem_count} with problems") if cluster.problem_count else ""
-    return strong(cluster.alias), role, count, problems, _said(alarms)
+    return strong(cluster.alias), role, count, problems, _worst_finding(alarms)
 
 
-def _said(alarms: Sequence[analysis_pb2.Finding]) -> Cell:
+def _worst_finding(alarms: Sequence[analysis_pb2.Finding]) -> Cell:
     if not alarms:
         return ""
     worst = alarms[0]
@@ -131,7 +131,10 @@ def by_cluster(snapshot: TopologySnapshot) -> list[tuple[Cluster | None, Sequenc
     """Return the clusters by alias, each with its instances; then None with those that are not in a cluster yet."""
     clusters = sorted(snapshot.clusters.values(), key=lambda cluster: (cluster.alias, cluster.cluster_id))
     strays = [instance for instance in snapshot.instances.values() if instance.cluster_id not in snapshot.clusters]
-    return [*((each, snapshot.members(each.cluster_id)) for each in clusters), *([(None, strays)] if strays else ())]
+    return [
+        *((cluster, snapshot.members(cluster.cluster_id)) for cluster in clusters),
+        *([(None, strays)] if strays else ()),
+    ]
 
 
 def grow(instances: Mapping[InstanceKey, Instance], primary: InstanceKey | None) -> tuple[Branch, ...]:
@@ -144,7 +147,7 @@ def grow(instances: Mapping[InstanceKey, Instance], primary: InstanceKey | None)
 
     def branch(key: InstanceKey, parent: InstanceKey | None) -> Branch:
         placed.add(key)
-        replicas = tuple(branch(each, key) for each in below.get(key, ()) if each not in placed)
+        replicas = tuple(branch(child, key) for child in below.get(key, ()) if child not in placed)
         return Branch(instances[key], parent, replicas)
 
     starts = (*_roots(instances, primary), *_ring_starts(instances))
@@ -261,8 +264,8 @@ def _semi_sync(instance: Instance) -> list[Span]:
 
 def notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> Line:
     """Return the text after the bracket: problems, and relations that the tree below `parent` cannot show."""
-    found = [*_graph_notes(instance, parent, known), *_problem_notes(instance)]
-    return line(*(part for note in found for part in ("  ", note)))
+    cells = [*_graph_notes(instance, parent, known), *_problem_notes(instance)]
+    return line(*(part for note in cells for part in ("  ", note)))
 
 
 def _graph_notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> list[Span]:
@@ -333,14 +336,14 @@ def cluster_lines(cluster: Cluster | None, instances: Sequence[Instance]) -> lis
 def tree_lines(instances: Iterable[Instance], primary: InstanceKey | None) -> list[Line]:
     """Return one line per instance of a cluster, below its source, with aligned brackets; the primary comes first."""
     known = {instance.key: instance for instance in instances}
-    return drawn(_twig(tree, primary, known) for tree in grow(known, primary))
+    return drawn(_subtree(tree, primary, known) for tree in grow(known, primary))
 
 
-def _twig(branch: Branch, primary: InstanceKey | None, known: Collection[InstanceKey]) -> TreeLine:
+def _subtree(branch: Branch, primary: InstanceKey | None, known: Collection[InstanceKey]) -> TreeLine:
     instance = branch.instance
     name = strong(str(instance.key)) if instance.key == primary else str(instance.key)
-    told = line(bracket(instance), notes(instance, branch.parent, known))
-    return TreeLine((name, told), tuple(_twig(each, primary, known) for each in branch.replicas))
+    details = line(bracket(instance), notes(instance, branch.parent, known))
+    return TreeLine((name, details), tuple(_subtree(replica, primary, known) for replica in branch.replicas))
 
 
 def host_lines(names: Sequence[discovery_pb2.HostName]) -> list[Line]:
@@ -361,20 +364,20 @@ def _cells(name: discovery_pb2.HostName) -> Sequence[Cell]:
     )
 
 
-def resolved_lines(found: discovery_pb2.ResolveResponse) -> list[Line]:
+def resolved_lines(response: discovery_pb2.ResolveResponse) -> list[Line]:
     """Return the addresses of a name, and whether the port accepts connections."""
-    if found.connected:
-        listens = good(f"accepts connections ({duration_text(found.connect_latency)})")
+    if response.connected:
+        listens = good(f"accepts connections ({duration_text(response.connect_latency)})")
     else:
-        listens = bad(f"does not accept connections: {found.error}")
-    return [line(strong(endpoint_text(found.endpoint)), "  ", ", ".join(found.addresses), "  ", listens)]
+        listens = bad(f"does not accept connections: {response.error}")
+    return [line(strong(endpoint_text(response.endpoint)), "  ", ", ".join(response.addresses), "  ", listens)]
 
 
-def cleared_lines(told: Mapping[str, object]) -> list[Line]:
+def cleared_lines(counts: Mapping[str, object]) -> list[Line]:
     """Return the number of cleared names for each node, or its error."""
     return [
         line(strong(node), f": {value} forgotten" if isinstance(value, int) else bad(f": {value}"))
-        for node, value in sorted(told.items())
+        for node, value in sorted(counts.items())
     ]
 
 

@@ -110,7 +110,7 @@ def is_reading_update(old: Instance, new: Instance) -> bool:
 def has_only_moved(old: Instance, new: Instance) -> bool:
     """Return whether a newer successful reading shows the same instance, except for positions and a lag below 1 s."""
     moved = _succeeded_alike(old, new) and _are_same(old, new, _instance_placed, _semi_sync_kept, _channel_placed)
-    return moved and all(map(_is_as_late, old.channels, new.channels))
+    return moved and all(map(_has_similar_lag, old.channels, new.channels))
 
 
 def shows_the_same(known: Instance, seen: Instance) -> bool:
@@ -121,7 +121,7 @@ def shows_the_same(known: Instance, seen: Instance) -> bool:
 def shows_new_positions(known: Instance, seen: Instance) -> bool:
     """Return whether a probe result matches the known instance, except for positions and a lag below 1 s."""
     moved = _are_same(known, seen, _instance_shown_placed, _semi_sync_shown, _channel_shown_placed)
-    return moved and all(map(_is_as_late, known.channels, seen.channels))
+    return moved and all(map(_has_similar_lag, known.channels, seen.channels))
 
 
 def _are_same(one: Instance, other: Instance, facts: _Getter, semi_sync: _Getter, channel: _Getter) -> bool:
@@ -129,7 +129,7 @@ def _are_same(one: Instance, other: Instance, facts: _Getter, semi_sync: _Getter
     return (
         facts(one) == facts(other)
         and semi_sync(one.semi_sync) == semi_sync(other.semi_sync)
-        and [channel(each) for each in one.channels] == [channel(each) for each in other.channels]
+        and [channel(value) for value in one.channels] == [channel(value) for value in other.channels]
     )
 
 
@@ -137,7 +137,7 @@ def _succeeded_alike(old: Instance, new: Instance) -> bool:
     return new.reading.succeeded and bool(_reading_kept(old.reading) == _reading_kept(new.reading))
 
 
-def _is_as_late(old: ReplicationChannel, new: ReplicationChannel) -> bool:
+def _has_similar_lag(old: ReplicationChannel, new: ReplicationChannel) -> bool:
     if old.lag == new.lag:
         return True
     return old.lag is not None and new.lag is not None and max(old.lag, new.lag) <= _NO_LAG

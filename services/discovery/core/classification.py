@@ -52,7 +52,7 @@ class Classification:
 
 _LONGEST_NAME: Final = 255
 _PRIORITY: Final = re.compile("[0-9]{1,9}")
-NAMES: Final = tuple(each.name for each in fields(Classification))
+NAMES: Final = tuple(field.name for field in fields(Classification))
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,17 +70,17 @@ class Classifiers:
     patterns: Mapping[str, re.Pattern[str]] = field(default_factory=dict)
     cluster_aliases: tuple[tuple[re.Pattern[str], str], ...] = ()
 
-    def at_first(self, key: InstanceKey) -> Classification:
+    def by_patterns(self, key: InstanceKey) -> Classification:
         """Return the classification of an instance by patterns."""
-        found: dict[str, Any] = {name: _group(pattern, key.host) for name, pattern in self.patterns.items()}
+        values: dict[str, Any] = {name: _group(pattern, key.host) for name, pattern in self.patterns.items()}
         alias = next((alias for pattern, alias in self.cluster_aliases if pattern.search(str(key))), None)
-        return Classification(**found, cluster_alias=alias)
+        return Classification(**values, cluster_alias=alias)
 
-    def rarely(self) -> dict[str, str]:
+    def static_queries(self) -> dict[str, str]:
         """Return the queries for values that rarely change."""
         return {name: sql for name, sql in self.queries.items() if name != "lag"}
 
-    def often(self) -> dict[str, str]:
+    def dynamic_queries(self) -> dict[str, str]:
         """Return the queries for values that change continuously."""
         return {name: sql for name, sql in self.queries.items() if name == "lag"}
 
@@ -134,7 +134,7 @@ class Annotations:
 
     def remember(self, instance: Instance) -> None:
         """Restore the classification of an instance from the store; it applies until a query succeeds."""
-        pattern = self._classifiers.at_first(instance.key)
+        pattern = self._classifiers.by_patterns(instance.key)
         self._classified[instance.key] = replace(
             pattern,
             data_center=pattern.data_center or instance.data_center or None,
@@ -154,12 +154,12 @@ class Annotations:
         """Return the classification of an instance from queries and patterns."""
         known = self._classified.get(key)
         if known is None:
-            known = self._classified[key] = self._classifiers.at_first(key)
+            known = self._classified[key] = self._classifiers.by_patterns(key)
         return known
 
-    def classify(self, key: InstanceKey, found: Classification, gaps: tuple[ReadingGap, ...]) -> None:
+    def classify(self, key: InstanceKey, classification: Classification, gaps: tuple[ReadingGap, ...]) -> None:
         """Record the classification from queries, and the queries that failed."""
-        self._classified[key] = found
+        self._classified[key] = classification
         self._gaps[key] = gaps
 
     def gaps(self, key: InstanceKey) -> tuple[ReadingGap, ...]:

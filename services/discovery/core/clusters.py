@@ -68,10 +68,10 @@ def is_healthy(cluster: Cluster, members: Iterable[Instance]) -> bool:
     This excludes clusters whose commits may be waiting for semi-synchronous replicas.
     """
     return not (cluster.problem_count or cluster.suspect_count) and all(
-        each.read_only is False and not each.channels and not each.semi_sync.lacks_replicas
-        if each.key == cluster.primary
-        else each.replicating
-        for each in members
+        member.read_only is False and not member.channels and not member.semi_sync.lacks_replicas
+        if member.key == cluster.primary
+        else member.replicating
+        for member in members
     )
 
 
@@ -114,8 +114,8 @@ def primary_of(members: Sequence[Instance], published: DirectoryEntry | None) ->
     ]
     named = [top for top in tops if published is not None and top.server_uuid == published.server_uuid]
     valid = [top for top in tops if not top.reading.has_failed]
-    first = sorted(valid, key=lambda each: each.key)[:1] if in_one_galera_cluster(valid) else []
-    return next((found[0].key for found in (tops, named, valid, first) if len(found) == 1), None)
+    first = sorted(valid, key=lambda member: member.key)[:1] if in_one_galera_cluster(valid) else []
+    return next((candidates[0].key for candidates in (tops, named, valid, first) if len(candidates) == 1), None)
 
 
 def _may_lead(instance: Instance, members: Sequence[Instance]) -> bool:
@@ -134,8 +134,8 @@ def _was_replaced(instance: Instance, members: Sequence[Instance]) -> bool:
     """
     if instance.group is None or (not instance.reading.has_failed and instance.group.can_commit):
         return False
-    told = (one.group for one in members if one.reading.last_check_valid and one.group is not None)
-    of_group = [group for group in told if group.name == instance.group.name and group.can_commit]
+    groups = (one.group for one in members if one.reading.last_check_valid and one.group is not None)
+    of_group = [group for group in groups if group.name == instance.group.name and group.can_commit]
     if instance.group.is_wsrep:
         return any(group.state is GroupMemberState.ONLINE for group in of_group)
     leading = {

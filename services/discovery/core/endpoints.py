@@ -24,21 +24,21 @@ LEAVE_AFTER: Final = timedelta(seconds=10)
 """How long the main endpoint must have failed, while another one works, before the other one replaces it."""
 
 
-def is_same_server(known: Instance, found: Instance) -> bool | None:
+def is_same_server(known: Instance, probed: Instance) -> bool | None:
     """Return whether two readings with the same identity are from the same process; None = unknown.
 
     None means that the first process may have ended before the second one started, so both may be the same server.
 
     Args:
         known: The instance as read earlier.
-        found: The instance at another endpoint, read later.
+        probed: The instance at another endpoint, read later.
     """
-    started, before = _start(found), _start(known)
+    started, before = _start(probed), _start(known)
     if started is None or before is None:
-        return None if known.flavor is Flavor.MARIADB else _facts(known) == _facts(found)
+        return None if known.flavor is Flavor.MARIADB else _facts(known) == _facts(probed)
     if known.gtid_read_time is not None and started > known.gtid_read_time:
         return None
-    return _facts(known) == _facts(found) and abs(started - before) <= START_SLACK
+    return _facts(known) == _facts(probed) and abs(started - before) <= START_SLACK
 
 
 def _start(instance: Instance) -> datetime | None:
@@ -65,7 +65,9 @@ class Endpoints:
         self._awaited: dict[str, set[InstanceKey]] = {}
         for instance in instances.values():
             self.note(instance)
-            self._main.update({each: instance.key for each in instance.other_endpoints if each not in instances})
+            self._main.update(
+                {endpoint: instance.key for endpoint in instance.other_endpoints if endpoint not in instances}
+            )
 
     def known_as(self, endpoint: InstanceKey) -> InstanceKey:
         """Return the main endpoint of the server at an endpoint; the same endpoint if the server is unknown."""
@@ -73,11 +75,11 @@ class Endpoints:
 
     def others(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
         """Return the additional endpoints of an instance."""
-        return tuple(sorted(each for each, main in self._main.items() if main == key)) if self._main else ()
+        return tuple(sorted(endpoint for endpoint, main in self._main.items() if main == key)) if self._main else ()
 
     def answering(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
         """Return the additional endpoints of an instance whose last probe succeeded."""
-        return tuple(each for each in self.others(key) if each in self._answering)
+        return tuple(endpoint for endpoint in self.others(key) if endpoint in self._answering)
 
     def is_left(self, key: InstanceKey) -> bool:
         """Return whether an instance responds only at an additional endpoint."""
@@ -108,7 +110,7 @@ class Endpoints:
         """Record that an additional endpoint does not respond."""
         self._answering.discard(endpoint)
 
-    def _is_it(self, key: InstanceKey, found: Instance) -> bool:
+    def _is_known_instance(self, key: InstanceKey, probed: Instance) -> bool:
         """Return whether the server at an endpoint is the known instance with the same identity.
 
         If the process may have ended, this is uncertain. Then the result is true if the endpoint led to the instance
@@ -116,16 +118,16 @@ class Endpoints:
         data directory looks the same until the next probe.
         """
         known = self._instances[key]
-        same = is_same_server(known, found)
+        same = is_same_server(known, probed)
         if same is None:
-            moved = found.flavor is not Flavor.MARIADB and known.reading.has_failed
-            return moved or self._main.get(found.key) == key
+            moved = probed.flavor is not Flavor.MARIADB and known.reading.has_failed
+            return moved or self._main.get(probed.key) == key
         return same
 
-    def server_at(self, found: Instance) -> InstanceKey | None:
+    def server_at(self, probed: Instance) -> InstanceKey | None:
         """Return the instance with another main endpoint whose server has responded; None = there is none."""
-        named = self._named.get(identity_of(found) or (), set()) - {found.key}
-        return next((key for key in sorted(named) if self._is_it(key, found)), None)
+        named = self._named.get(identity_of(probed) or (), set()) - {probed.key}
+        return next((key for key in sorted(named) if self._is_known_instance(key, probed)), None)
 
     # The main endpoint.
 
@@ -146,12 +148,12 @@ class Endpoints:
         if key in self._failing_since:
             return False
         instance = self._instances[key]
-        used = [channel.endpoint for each in readers for channel in each.channels if channel.source == key]
+        used = [channel.endpoint for replica in readers for channel in replica.channels if channel.source == key]
         reported = instance.settings.report_host if instance.settings is not None else ""
 
-        def order(each: InstanceKey) -> tuple[object, ...]:
-            named = each.host == reported.lower()
-            return each.is_loopback, each not in published, -used.count(each), not named, each
+        def order(candidate: InstanceKey) -> tuple[object, ...]:
+            named = candidate.host == reported.lower()
+            return candidate.is_loopback, candidate not in published, -used.count(candidate), not named, candidate
 
         return order(endpoint) < order(key)
 
@@ -180,9 +182,9 @@ class Endpoints:
 
     def forget(self, endpoint: InstanceKey) -> None:
         """Remove an endpoint; a main endpoint is removed with all endpoints of the instance."""
-        for each in (endpoint, *self.others(endpoint)):
-            self._main.pop(each, None)
-            self._answering.discard(each)
+        for address in (endpoint, *self.others(endpoint)):
+            self._main.pop(address, None)
+            self._answering.discard(address)
         self._failing_since.pop(endpoint, None)
         self._forget_name(endpoint)
 
@@ -221,5 +223,5 @@ def identity_of(instance: Instance) -> tuple[object, ...] | None:
 
 def is_from(result: ProbeResult, known: Instance | None) -> bool:
     """Return whether the server that responded is the known one: its virtual address may have moved."""
-    found = result.outcome
-    return isinstance(found, Instance) and known is not None and identity_of(found) == identity_of(known)
+    outcome = result.outcome
+    return isinstance(outcome, Instance) and known is not None and identity_of(outcome) == identity_of(known)

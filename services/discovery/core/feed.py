@@ -189,7 +189,9 @@ class HeldReadings:
 
     def can_wait(self, delta: Delta) -> bool:
         """Return whether clients do not wait for a quiet change: they reject an outdated reading until a newer one."""
-        return not any(key in self._outdated and not each.reading.outdated for key, each in delta.changed.items())
+        return not any(
+            key in self._outdated and not instance.reading.outdated for key, instance in delta.changed.items()
+        )
 
     def hold(self, delta: Delta) -> None:
         """Hold the readings of a quiet change."""
@@ -258,6 +260,6 @@ class ClusterSubscription:
 def merged(changes: Sequence[Revised]) -> Revised:
     """Return consecutive changes as one."""
     together = Gathered()
-    for each in changes:
-        together.add(each.delta)
+    for change in changes:
+        together.add(change.delta)
     return Revised(changes[-1].revision, together.delta())

@@ -22,26 +22,26 @@ from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
 
 
-def _why_unexpected(found: Instance, reports: Iterable[tuple[Instance, ReportedReplica]]) -> str:
+def _why_unexpected(probed: Instance, reports: Iterable[tuple[Instance, ReportedReplica]]) -> str:
     """Return why the server at an endpoint is not the expected one; empty = it is.
 
     An endpoint that was combined from the host of a connection and the port of a replica may lead to an unrelated
     server. The server belongs to the topology only if it is one of the reported replicas.
 
     Args:
-        found: The server at the endpoint.
+        probed: The server at the endpoint.
         reports: The instances that report the endpoint, each with its report.
     """
     looked_for = list(reports)
     for reporter, report in looked_for:
-        if not report.guessed or is_reported_as(found, report) or _reads_from(found, reporter):
+        if not report.guessed or is_reported_as(probed, report) or _reads_from(probed, reporter):
             return ""
     reporters = ", ".join(sorted({str(reporter.key) for reporter, _ in looked_for}))
-    return f"server {found.server_uuid} responds here, which is not a replica of {reporters}"
+    return f"server {probed.server_uuid} responds here, which is not a replica of {reporters}"
 
 
-def _reads_from(found: Instance, reporter: Instance) -> bool:
-    named = (channel for channel in found.channels if channel.names_source)
+def _reads_from(probed: Instance, reporter: Instance) -> bool:
+    named = (channel for channel in probed.channels if channel.names_source)
     return any(channel.source == reporter.key or channel.source_uuid == reporter.server_uuid for channel in named)
 
 
@@ -50,30 +50,30 @@ def is_referred_to(topology: Topology, key: InstanceKey) -> bool:
     return bool(topology.named_by(key))
 
 
-def why_not_in_topology(topology: Topology, found: Instance) -> str:
+def why_not_in_topology(topology: Topology, probed: Instance) -> str:
     """Return why a server does not belong to the topology; empty = it does."""
-    published = topology.missing_primaries().get(found.key, found.server_uuid)
-    if published != found.server_uuid and not is_referred_to(topology, found.key):
-        return f"server {found.server_uuid} responds here, where {published} was published as a primary"
-    known = topology.named_by(found.key)
-    reports = [(one, report) for one in known for report in one.replica_reports if report.key == found.key]
-    in_group = any(member.key == found.key for one in known if one.group is not None for member in one.group.members)
-    if not reports or topology.replicas(found.key) or in_group:
+    published = topology.missing_primaries().get(probed.key, probed.server_uuid)
+    if published != probed.server_uuid and not is_referred_to(topology, probed.key):
+        return f"server {probed.server_uuid} responds here, where {published} was published as a primary"
+    known = topology.named_by(probed.key)
+    reports = [(one, report) for one in known for report in one.replica_reports if report.key == probed.key]
+    in_group = any(member.key == probed.key for one in known if one.group is not None for member in one.group.members)
+    if not reports or topology.replicas(probed.key) or in_group:
         return ""
-    return _why_unexpected(found, reports) or _why_denied(topology, found)
+    return _why_unexpected(probed, reports) or _why_denied(topology, probed)
 
 
-def _why_denied(topology: Topology, found: Instance) -> str:
+def _why_denied(topology: Topology, probed: Instance) -> str:
     """Return why the source of a new replica does not confirm that it replicates; empty = it does, or is not known.
 
     Any account that may replicate can register servers at a primary, and a hostile replica can report any number of
     others. Each would take part in the next failover.
     """
-    for channel in found.channels:
+    for channel in probed.channels:
         source = topology.instances.get(topology.endpoints.known_as(channel.source))
         if channel.io_state is not ThreadState.ON or source is None or not source.reading.last_check_valid:
             continue
-        reports = [one for one in source.replica_reports if one.key == found.key or is_reported_as(found, one)]
+        reports = [one for one in source.replica_reports if one.key == probed.key or is_reported_as(probed, one)]
         if source.replica_reports and all(report.idle for report in reports):
             return f"it reports that it replicates from {source.key}, which does not send it a binary log"
     return ""
@@ -139,22 +139,22 @@ class IgnoreFilters:
         """Return why an endpoint that an instance reports is ignored; empty = it is not."""
         if reason := self.refusal(key):
             return reason
-        if self.allowed and not any(_is_within(key.host, each) for each in self.allowed):
+        if self.allowed and not any(_is_within(key.host, network) for network in self.allowed):
             return f"not in allow_instances, and reported by {named_by.key}: `primacy discover {key}` adds it"
         if key in named_by.sources:
             return _first(self.sources, str(key), "ignored by ignore_sources")
         return _first(self.replicas, str(key), "ignored by ignore_replicas")
 
-    def refusal_of(self, found: Instance) -> str:
+    def refusal_of(self, probed: Instance) -> str:
         """Return why a server is not added to the topology; empty = it is added."""
-        users = (channel.settings.user for channel in found.channels if channel.settings is not None)
+        users = (channel.settings.user for channel in probed.channels if channel.settings is not None)
         reasons = (_first(self.accounts, user, "ignored by ignore_accounts") for user in users)
         return next((reason for reason in reasons if reason), "")
 
 
 def _first(patterns: Patterns, text: str, what: str) -> str:
-    found = next((pattern for pattern in patterns if pattern.search(text)), None)
-    return "" if found is None else f"{what}: {found.pattern!r} matches {text}"
+    matching = next((pattern for pattern in patterns if pattern.search(text)), None)
+    return "" if matching is None else f"{what}: {matching.pattern!r} matches {text}"
 
 
 def parse_allowed(text: str) -> Network | str:
@@ -251,7 +251,7 @@ class Frontier:
         if key not in self._topology.instances:
             self._unseen.add(key)
 
-    def try_out(self, key: InstanceKey) -> None:
+    def request_endpoint(self, key: InstanceKey) -> None:
         """Accept results of an endpoint even if it is unknown or was forgotten.
 
         Raises:
@@ -276,7 +276,7 @@ class Frontier:
         Raises:
             EndpointIgnored: A filter forbids it.
         """
-        self.try_out(key)
+        self.request_endpoint(key)
         self._asked_for.add(key)
 
     def settle(self, key: InstanceKey) -> None:
@@ -310,9 +310,9 @@ class Frontier:
         Their replicas are added as if an operator had named the primary, because this node may be the next leader.
         """
         unknown = [key for key in self._published() if not self.is_followed(key) and not self.is_filtered(key)]
-        found = self._forgotten.allowed(unknown, now_ns)
-        self._requested.update(found)
-        return found
+        allowed = self._forgotten.allowed(unknown, now_ns)
+        self._requested.update(allowed)
+        return allowed
 
     def _published(self) -> set[InstanceKey]:
         return {key for key, uuid in self._topology.missing_primaries().items() if uuid not in self._dismissed}
@@ -325,13 +325,13 @@ class Frontier:
         """Return whether an operator has named an endpoint at which no server has responded yet."""
         return key in self._tried_out or (key in self._seeds and not self._topology.endpoints.uuid_of(key))
 
-    def is_unexpected(self, found: Instance) -> bool:
+    def is_unexpected(self, probed: Instance) -> bool:
         """Return whether a server is unexpected or filtered, and refuse it if so; else clear an earlier refusal."""
-        asked_for = self.is_asked_for(found.key)
-        reason = self._filters.refusal_of(found) or ("" if asked_for else why_not_in_topology(self._topology, found))
-        if self._refuse(found.key, reason):
+        asked_for = self.is_asked_for(probed.key)
+        reason = self._filters.refusal_of(probed) or ("" if asked_for else why_not_in_topology(self._topology, probed))
+        if self._refuse(probed.key, reason):
             return True
-        self._refused.pop(found.key, None)
+        self._refused.pop(probed.key, None)
         return False
 
     def ahead(self, instance: Instance, now_ns: int) -> list[InstanceKey]:

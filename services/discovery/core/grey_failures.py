@@ -127,10 +127,10 @@ def grey_problems(state: GreyState | None) -> list[Problem]:
         return []
     blocked = state.write_state in (WriteProbeState.BLOCKED, WriteProbeState.FAILED)
     full = state.write_state in (WriteProbeState.DISK_FULL, WriteProbeState.READ_ONLY_FILE_SYSTEM)
-    found = {
+    conditions = {
         Problem.WRITE_BLOCKED: blocked,
         Problem.DISK_FULL: full,
         Problem.CONNECTIONS_EXHAUSTED: bool(state.saturated),
         Problem.LATENCY_RISING: state.recent_latency is not None,
     }
-    return [problem for problem, holds in found.items() if holds]
+    return [problem for problem, holds in conditions.items() if holds]

@@ -107,7 +107,7 @@ class Chronicle:
             old = self._known.pop(key, None)
             self._counted.pop(key, None)
             if old is not None:
-                known = next((each for each in delta.changed.values() if key in each.other_endpoints), None)
+                known = next((instance for instance in delta.changed.values() if key in instance.other_endpoints), None)
                 kind = HistoryKind.FORGOTTEN if known is None else HistoryKind.MOVED
                 text = "it was forgotten" if known is None else f"its server is now listed as {known.key}"
                 events.append(HistoryEvent(key, kind, now, old.cluster_id, text))
@@ -129,7 +129,7 @@ class Chronicle:
 
 
 def _events(old: Instance | None, new: Instance, now: datetime) -> Iterator[HistoryEvent]:
-    for kind, text in _happened(old, new):
+    for kind, text in _events_between(old, new):
         before, after = (old.sources if old is not None else ()), new.sources
         moved = kind in (HistoryKind.REPOINTED, HistoryKind.BECAME_PRIMARY, HistoryKind.BECAME_REPLICA)
         yield HistoryEvent(
@@ -144,7 +144,7 @@ def _events(old: Instance | None, new: Instance, now: datetime) -> Iterator[Hist
         )
 
 
-def _happened(old: Instance | None, new: Instance) -> Iterator[tuple[HistoryKind, str]]:
+def _events_between(old: Instance | None, new: Instance) -> Iterator[tuple[HistoryKind, str]]:
     if old is None:
         yield HistoryKind.APPEARED, f"seen for the first time, version {new.version or 'unknown'}"
         return
@@ -227,13 +227,13 @@ def past_topology(instances: Iterable[Instance], time: datetime, clusters: dict[
         instances: The last state of each instance before that time.
         clusters: The current clusters, for their aliases.
     """
-    found = {instance.key: instance for instance in instances}
+    by_key = {instance.key: instance for instance in instances}
     members: dict[str, list[Instance]] = {}
-    for instance in found.values():
+    for instance in by_key.values():
         if instance.cluster_id:
             members.setdefault(instance.cluster_id, []).append(instance)
     then = {name: _past_cluster(name, group, clusters.get(name)) for name, group in sorted(members.items())}
-    return TopologySnapshot(snapshot_time=time, clusters=then, instances=found)
+    return TopologySnapshot(snapshot_time=time, clusters=then, instances=by_key)
 
 
 def _past_cluster(cluster_id: str, members: list[Instance], now: Cluster | None) -> Cluster:

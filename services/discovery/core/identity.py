@@ -20,91 +20,97 @@ _UNCONFIRMED: Final = frozenset({"replicas", "dump_threads"})
 """Statements without which a source does not know its replicas."""
 
 
-def why_foreign(topology: Topology, found: Instance) -> str:
+def why_foreign(topology: Topology, probed: Instance) -> str:
     """Return why the claims of a server about its place are refused; empty = they are accepted, or have not changed.
 
     Args:
         topology: The known topology, without this reading.
-        found: The reading, with the main endpoints of its sources.
+        probed: The reading, with the main endpoints of its sources.
     """
-    old = topology.instances.get(topology.endpoints.known_as(found.key))
+    old = topology.instances.get(topology.endpoints.known_as(probed.key))
     if old is None or not old.server_uuid:
-        named_by = [each for each in topology.named_by(found.key) if each.server_uuid]
-        homes = {each.cluster_id for each in named_by}
+        named_by = [reporter for reporter in topology.named_by(probed.key) if reporter.server_uuid]
+        homes = {reporter.cluster_id for reporter in named_by}
         # A copied data directory has the UUID of another server: that is a mistake, not a claim.
         claims = () if not homes else (
-            _why_not_this_primary(topology, found, homes) if not found.sources else "",
-            _why_not_this_server(topology, found, homes, (topology.endpoints.server_at(found),), named_by),
-            _why_no_replica(topology, found, homes, found.sources),
-            _why_no_member(topology, found, homes),
+            _why_not_this_primary(topology, probed, homes) if not probed.sources else "",
+            _why_not_this_server(topology, probed, homes, (topology.endpoints.server_at(probed),), named_by),
+            _why_no_replica(topology, probed, homes, probed.sources),
+            _why_no_member(topology, probed, homes),
         )  # fmt: skip
         return next(filter(None, claims), "")
     homes = {old.cluster_id}
-    is_other = identity_of(old) != identity_of(found)
-    if is_other and (reason := _why_not_this_primary(topology, found, homes)):
+    is_other = identity_of(old) != identity_of(probed)
+    if is_other and (reason := _why_not_this_primary(topology, probed, homes)):
         return reason
     if is_other:
-        keys = (*topology.endpoints.with_uuid(found.server_uuid), topology.endpoints.server_at(found))
-        if reason := _why_not_this_server(topology, found, homes, keys, ()):
+        keys = (*topology.endpoints.with_uuid(probed.server_uuid), topology.endpoints.server_at(probed))
+        if reason := _why_not_this_server(topology, probed, homes, keys, ()):
             return reason
-    if old.sources != found.sources:
-        new = [key for key in found.sources if key not in old.sources]
-        if reason := _why_no_replica(topology, found, homes, new):
+    if old.sources != probed.sources:
+        new = [key for key in probed.sources if key not in old.sources]
+        if reason := _why_no_replica(topology, probed, homes, new):
             return reason
-        named = {channel.source_uuid for channel in found.channels if channel.source in new}
+        named = {channel.source_uuid for channel in probed.channels if channel.source in new}
         if any(
-            topology.published_cluster(each) not in ("", *homes)
-            for each in named
-            if not topology.endpoints.with_uuid(each)
+            topology.published_cluster(uuid) not in ("", *homes)
+            for uuid in named
+            if not topology.endpoints.with_uuid(uuid)
         ):
-            return f"it claims to replicate from an unknown primary of another cluster; {_remedy(found)}"
-    if found.group is not None and (old.group is None or old.group.name != found.group.name):
-        return _why_no_member(topology, found, homes)
+            return f"it claims to replicate from an unknown primary of another cluster; {_remedy(probed)}"
+    if probed.group is not None and (old.group is None or old.group.name != probed.group.name):
+        return _why_no_member(topology, probed, homes)
     return ""
 
 
-def _remedy(found: Instance) -> str:
-    return f"if this is right: `primacy forget {found.key}`, then `primacy discover {found.key}`"
+def _remedy(probed: Instance) -> str:
+    return f"if this is right: `primacy forget {probed.key}`, then `primacy discover {probed.key}`"
 
 
-def _why_not_this_primary(topology: Topology, found: Instance, homes: Collection[str]) -> str:
-    if topology.published_cluster(found.server_uuid) in ("", *homes):
+def _why_not_this_primary(topology: Topology, probed: Instance, homes: Collection[str]) -> str:
+    if topology.published_cluster(probed.server_uuid) in ("", *homes):
         return ""
-    return f"it has the server UUID of a primary of another cluster; {_remedy(found)}"
+    return f"it has the server UUID of a primary of another cluster; {_remedy(probed)}"
 
 
 def _why_not_this_server(
     topology: Topology,
-    found: Instance,
+    probed: Instance,
     homes: Collection[str],
     keys: Iterable[InstanceKey | None],
     named_by: Collection[Instance],
 ) -> str:
     """Return why a server is not the known one that has the same identity; empty = it may be, or no other has it."""
-    own = (found.key, topology.endpoints.known_as(found.key))
+    own = (probed.key, topology.endpoints.known_as(probed.key))
     twins = (topology.instances.get(key) for key in keys if key is not None and key not in own)
     for twin in twins:
-        if twin is not None and twin.cluster_id not in homes and not any(_confirms(twin, each) for each in named_by):
-            return f"it claims to be {twin.key}, a server of another cluster; {_remedy(found)}"
+        if (
+            twin is not None
+            and twin.cluster_id not in homes
+            and not any(_confirms(twin, reporter) for reporter in named_by)
+        ):
+            return f"it claims to be {twin.key}, a server of another cluster; {_remedy(probed)}"
     return ""
 
 
-def _why_no_replica(topology: Topology, found: Instance, homes: Collection[str], sources: Iterable[InstanceKey]) -> str:
+def _why_no_replica(
+    topology: Topology, probed: Instance, homes: Collection[str], sources: Iterable[InstanceKey]
+) -> str:
     for key in sources:
         source = topology.instances.get(key)
         if source is None or not source.server_uuid or source.cluster_id in homes:
             continue
-        if not _confirms(source, found):
+        if not _confirms(source, probed):
             return f"it claims to replicate from {key}, in another cluster, which does not send it a binary log"
     return ""
 
 
-def _why_no_member(topology: Topology, found: Instance, homes: Collection[str]) -> str:
-    mates = topology.in_group(found)
+def _why_no_member(topology: Topology, probed: Instance, homes: Collection[str]) -> str:
+    mates = topology.in_group(probed)
     other = next((mate for mate in mates if mate.cluster_id not in homes), None)
-    if other is None or _is_listed(found, mates, (found.key.host, *topology.names.addresses(found.key.host))):
+    if other is None or _is_listed(probed, mates, (probed.key.host, *topology.names.addresses(probed.key.host))):
         return ""
-    return f"it claims to be in the group of {other.key}, whose members do not list it; {_remedy(found)}"
+    return f"it claims to be in the group of {other.key}, whose members do not list it; {_remedy(probed)}"
 
 
 def _confirms(source: Instance, replica: Instance) -> bool:
@@ -117,7 +123,7 @@ def _confirms(source: Instance, replica: Instance) -> bool:
     return named or any(is_reported_as(replica, report) for report in reports)
 
 
-def _is_listed(found: Instance, mates: Collection[Instance], hosts: Collection[str]) -> bool:
+def _is_listed(probed: Instance, mates: Collection[Instance], hosts: Collection[str]) -> bool:
     """Return whether another member lists a server; members of a Galera cluster know at most addresses.
 
     Args:
@@ -125,6 +131,6 @@ def _is_listed(found: Instance, mates: Collection[Instance], hosts: Collection[s
     """
     listed = [member for mate in mates if mate.group is not None for member in mate.group.members]
     return not listed or any(
-        member.server_uuid == found.server_uuid or (member.key.host in hosts and member.key.port == found.key.port)
+        member.server_uuid == probed.server_uuid or (member.key.host in hosts and member.key.port == probed.key.port)
         for member in listed
     )

@@ -44,8 +44,8 @@ def reported_replicas(
     nameless = [row for row in replicas if not row["Host"]]
     guessed = {_report(row, host, guessed=True) for row, host in islice(product(nameless, hosts), MOST_REPLICAS)}
     registered = {_report(row, str(row["Host"]), guessed=False, idle=True) for row in idle if row["Host"]}
-    found = (report for report in named | guessed | registered if report.key != key)
-    return tuple(sorted(found, key=lambda report: (report.key, report.server_uuid, report.server_id)))
+    reports = (report for report in named | guessed | registered if report.key != key)
+    return tuple(sorted(reports, key=lambda report: (report.key, report.server_uuid, report.server_id)))
 
 
 def _distinguished(replicas: Rows, served: Counter[str]) -> tuple[list[Row], list[Row]]:
@@ -86,8 +86,8 @@ def _port(row: Row) -> int:
     return port or DEFAULT_PORT
 
 
-def is_reported_as(found: Instance, report: ReportedReplica) -> bool:
+def is_reported_as(probed: Instance, report: ReportedReplica) -> bool:
     """Return whether a server has the identity that its source reports for a replica."""
     if report.server_uuid:
-        return report.server_uuid == found.server_uuid
-    return report.server_id != 0 and report.server_id == found.server_id and bool(found.sources)
+        return report.server_uuid == probed.server_uuid
+    return report.server_id != 0 and report.server_id == probed.server_id and bool(probed.sources)

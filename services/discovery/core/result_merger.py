@@ -23,7 +23,7 @@ class ResultMerger:
         self._topology = topology
         self._endpoints = topology.endpoints
 
-    def understood(self, result: ProbeResult) -> ProbeResult:
+    def with_main_endpoints(self, result: ProbeResult) -> ProbeResult:
         """Return a result with the main endpoints of the sources in its channels."""
         if isinstance(result.outcome, ProbeFailure) or not result.outcome.channels:
             return result
@@ -31,23 +31,23 @@ class ResultMerger:
         return result if outcome is result.outcome else replace(result, outcome=outcome)
 
     def apply(self, result: ProbeResult) -> Delta:
-        """Apply a result from `understood`; an unknown endpoint becomes known."""
-        key, found = result.key, result.outcome
-        if isinstance(found, ProbeFailure):
+        """Apply a result from `with_main_endpoints`; an unknown endpoint becomes known."""
+        key, outcome = result.key, result.outcome
+        if isinstance(outcome, ProbeFailure):
             if self._endpoints.known_as(key) == key:
-                if self.is_abandoned(key, found.number):
+                if self.is_abandoned(key, outcome.number):
                     self._endpoints.note_own(key, None)  # It has not moved to another endpoint.
                 return self._topology.apply(result)
             self._endpoints.note_failure(key)
             return Delta()
-        home = self._endpoints.server_at(found)
+        home = self._endpoints.server_at(outcome)
         if home is None:
-            return self._take_own(result, found)
+            return self._take_own(result, outcome)
         readers, published = self._topology.replicas(home), self._topology.published_endpoints
         left = self._endpoints.has_left(home, result.finish_time)
         if left or self._endpoints.prefers(key, home, readers, published):
-            return self._move(home, result, found)
-        return self._take_further(home, result, found)
+            return self._move(home, result, outcome)
+        return self._take_further(home, result, outcome)
 
     def is_abandoned(self, key: InstanceKey, error_number: int) -> bool:
         """Return whether an instance counts as dead even if another of its endpoints responds.
@@ -58,11 +58,11 @@ class ResultMerger:
         Args:
             error_number: The error of the last probe of its main endpoint.
         """
-        replicas = [each for each in self._topology.replicas(key) if each.reading.succeeded]
+        replicas = [replica for replica in self._topology.replicas(key) if replica.reading.succeeded]
         receiving = [
             channel.endpoint
-            for each in replicas
-            for channel in each.channels
+            for replica in replicas
+            for channel in replica.channels
             if channel.source == key and channel.io_state is ThreadState.ON
         ]
         lost = len(receiving) < len(replicas) and not any(endpoint != key for endpoint in receiving)
@@ -87,48 +87,48 @@ class ResultMerger:
         self._endpoints.forget(key)
         return self._topology.forget(key, now) if home == key else self._topology.renew(home, now)
 
-    def _take_own(self, result: ProbeResult, found: Instance) -> Delta:
+    def _take_own(self, result: ProbeResult, probed: Instance) -> Delta:
         """Apply the reading of an instance from its main endpoint."""
         key, now = result.key, result.finish_time
         left = self._endpoints.known_as(key)
-        awaiting = self._endpoints.note(found)
+        awaiting = self._endpoints.note(probed)
         self._endpoints.note_own(key, None)
         if left == key and not awaiting:  # The usual case.
             return self._topology.apply(result)
         changes = Gathered()
         if left != key:  # The endpoint now leads to another server.
             changes.add(self.forget(key, now))
-            self._endpoints.note(found)
+            self._endpoints.note(probed)
         changes.add(self._topology.apply(result))
-        changes.add(self._point((*awaiting, *(each.key for each in self._topology.replicas(left))), now))
+        changes.add(self._point((*awaiting, *(replica.key for replica in self._topology.replicas(left))), now))
         return changes.delta()
 
-    def _take_further(self, home: InstanceKey, result: ProbeResult, found: Instance) -> Delta:
+    def _take_further(self, home: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
         """Apply the reading of an instance from an additional endpoint if its main endpoint does not respond."""
         changes, now = Gathered(), result.finish_time
         left = self._endpoints.known_as(result.key)
-        readers = [each.key for each in self._topology.replicas(left)]
+        readers = [replica.key for replica in self._topology.replicas(left)]
         if result.key in self._topology.instances:
             self._endpoints.forget(result.key)
             changes.add(self._topology.forget(result.key, now))
         if self._endpoints.add(result.key, home):
             changes.add(self._point(readers, now))
-            for each in (home, left):
-                changes.add(self._topology.renew(each, now))
+            for affected in (home, left):
+                changes.add(self._topology.renew(affected, now))
         reading = self._topology.instances[home].reading
         fails = reading.has_failed or self._endpoints.is_left(home)
         if fails and not self.is_abandoned(home, reading.error_number):
             changes.add(self.apply_elsewhere(home, result))
         return changes.delta()
 
-    def _move(self, old: InstanceKey, result: ProbeResult, found: Instance) -> Delta:
+    def _move(self, old: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
         """Change the main endpoint of a server."""
         changes, now = Gathered(), result.finish_time
-        readers = [each.key for key in (old, result.key) for each in self._topology.replicas(key)]
+        readers = [replica.key for key in (old, result.key) for replica in self._topology.replicas(key)]
         self._topology.enter_as(result.key, old)
         self._endpoints.move(old, result.key)
         changes.add(self._topology.apply(result))
-        self._endpoints.note(found)
+        self._endpoints.note(probed)
         changes.add(self._topology.forget(old, now))
         changes.add(self._point(readers, now))
         return changes.delta()

@@ -95,7 +95,10 @@ def with_evidence(suspicion: Suspicion, evidence: Evidence) -> Suspicion:
 
 def is_equivalent(one: Suspicion, other: Suspicion) -> bool:
     """Return whether two states of a suspicion differ only in times and ages."""
-    seen = [{each.observer: (each.kind, each.error_number) for each in both.evidence} for both in (one, other)]
+    seen = [
+        {evidence.observer: (evidence.kind, evidence.error_number) for evidence in both.evidence}
+        for both in (one, other)
+    ]
     return seen[0] == seen[1] and (one.begin_time, one.complete_time) == (other.begin_time, other.complete_time)
 
 
@@ -201,19 +204,19 @@ def suspects(old: Instance | None, new: Instance) -> dict[InstanceKey, Suspicion
     An instance that no longer responds is suspect itself. If a replica has lost its source or no longer receives from
     it, the source is suspect.
     """
-    found: dict[InstanceKey, SuspicionCause] = {}
+    causes: dict[InstanceKey, SuspicionCause] = {}
     if old is None:
-        return found
+        return causes
     if new.reading.has_failed and not old.reading.has_failed:
-        found[new.key] = SuspicionCause.FAILED
+        causes[new.key] = SuspicionCause.FAILED
     silent_before = {channel.source for channel in old.channels if is_silent(channel)}
     for channel in new.channels:
         if is_silent(channel) and channel.source not in silent_before:
-            found[channel.source] = SuspicionCause.HEARTBEAT_OVERDUE
+            causes[channel.source] = SuspicionCause.HEARTBEAT_OVERDUE
     for source in new.sources:
         if receives_from(old, source) and not receives_from(new, source) and _has_lost(new, source):
-            found[source] = SuspicionCause.REPLICA_LOST_SOURCE
-    return found
+            causes[source] = SuspicionCause.REPLICA_LOST_SOURCE
+    return causes
 
 
 def _has_lost(replica: Instance, source: InstanceKey) -> bool:

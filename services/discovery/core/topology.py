@@ -119,7 +119,7 @@ class Topology:
         gaps = (*result.gaps, *self._annotations.gaps(key))
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
         known = self._as_recent(old)
-        if same_place and result.depth is not ProbeDepth.FULL and self._is_well(known, reading):
+        if same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading):
             delta = None
             if shows_the_same(known, result.outcome):
                 delta = self._renew(known, with_times_of(known, result.outcome, reading), moved=False)
@@ -140,7 +140,7 @@ class Topology:
         """Return the change for instances of which only the age of the reading has changed."""
         return Delta({key: self.instances[key] for key in keys}, moved=frozenset(keys))
 
-    def _is_well(self, known: Instance, reading: Reading) -> bool:
+    def _stays_healthy(self, known: Instance, reading: Reading) -> bool:
         """Return whether an instance had no problems before a reading, and the reading shows none: the usual case."""
         if known.problems or known.grey or not known.reading.last_check_valid or reading.slow or reading.gaps:
             return False
@@ -265,10 +265,10 @@ class Topology:
         return self._annotations.classification(key)
 
     def classify(
-        self, key: InstanceKey, found: Classification, gaps: tuple[ReadingGap, ...], now: datetime
+        self, key: InstanceKey, classification: Classification, gaps: tuple[ReadingGap, ...], now: datetime
     ) -> Delta:  # fmt: skip
         """Record the classification of a known instance from queries, and the queries that failed."""
-        self._annotations.classify(key, found, gaps)
+        self._annotations.classify(key, classification, gaps)
         return self._publish((key,), now)
 
     def apply_registry(self, registry: Registry, now: datetime) -> Delta:
@@ -324,7 +324,9 @@ class Topology:
 
     def named_by(self, key: InstanceKey) -> list[Instance]:
         """Return the known instances that refer to an endpoint as their source, replica or group member."""
-        return [self.instances[each] for each in sorted(self._graph.named_by(key)) if each in self.instances]
+        return [
+            self.instances[reporter] for reporter in sorted(self._graph.named_by(key)) if reporter in self.instances
+        ]
 
     def in_group(self, instance: Instance) -> list[Instance]:
         """Return the other known members of the replication group that an instance reports."""
@@ -413,7 +415,7 @@ class Topology:
         if len(same := self._graph.known_under(instance.server_uuid)) < 2:
             return False
         others = (self.instances[key] for key in same - {instance.key} if key in self.instances)
-        return any(each.reading.last_check_valid for each in others)
+        return any(other.reading.last_check_valid for other in others)
 
     def _problems(self, instance: Instance, now: datetime) -> tuple[Problem, ...]:
         place = IdentityProblems(

@@ -36,7 +36,7 @@ class IdleWatch(Generic[OwnerT]):
         self._on_data = on_data
         self._epoll = select.epoll()
         self._owners: dict[int, OwnerT] = {}
-        loop.add_reader(self._epoll.fileno(), self._tell)
+        loop.add_reader(self._epoll.fileno(), self._dispatch_events)
 
     def add(self, descriptor: int, owner: OwnerT) -> None:
         """Start to watch a connection; one that is already closed is reported at once.
@@ -53,7 +53,7 @@ class IdleWatch(Generic[OwnerT]):
             with suppress(OSError):  # Already closed.
                 self._epoll.unregister(descriptor)
 
-    def _tell(self) -> None:
+    def _dispatch_events(self) -> None:
         for descriptor, events in self._epoll.poll(0):
             owner = self._owners.get(descriptor)
             if events != select.EPOLLIN:

@@ -202,9 +202,11 @@ class PymysqlProber:
     def _limit(self, running: _Running, deadline_s: float, on_long: Callable[[], None]) -> None:
         """Start the timer for a long probe, which later becomes that of the deadline; most probes end before."""
         first_s = min(LONG_S, deadline_s)
-        running.timer = self._loop.call_later(first_s, self._go_aside, running, first_s, deadline_s, on_long)
+        running.timer = self._loop.call_later(first_s, self._on_long_running, running, first_s, deadline_s, on_long)
 
-    def _go_aside(self, running: _Running, first_s: float, deadline_s: float, on_long: Callable[[], None]) -> None:
+    def _on_long_running(
+        self, running: _Running, first_s: float, deadline_s: float, on_long: Callable[[], None]
+    ) -> None:
         self._on_data(running.session)  # A response shorter than the last one may have arrived without a callback.
         if running.outcome.done():
             return
@@ -213,22 +215,22 @@ class PymysqlProber:
             key = running.session.key
             # Only probes that occupy a thread count outside the pools.
             self._admit(self._pools.set_aside(key) if running.in_thread else self._pools.leave(key))
-        running.timer = self._loop.call_later(deadline_s - first_s, self._give_up, running, deadline_s)
+        running.timer = self._loop.call_later(deadline_s - first_s, self._time_out, running, deadline_s)
 
-    def _give_up(self, running: _Running, deadline_s: float) -> None:
+    def _time_out(self, running: _Running, deadline_s: float) -> None:
         """Let a probe fail at its deadline, regardless of its thread, unless the server is responding."""
         progress = running.session.progress
         if running.more > 0 and progress > running.progress:
             running.more -= 1
             running.progress = progress
-            running.timer = self._loop.call_later(_EXTENSION_S, self._give_up, running, deadline_s)
+            running.timer = self._loop.call_later(_EXTENSION_S, self._time_out, running, deadline_s)
             return
         problem = f"no answer within {deadline_s * 1000:.0f} ms"
         _end(running.outcome, ServerReading(ProbeFailure(FailureKind.TIMEOUT, 0, problem)))
         if self._reading.get(running.session.key) is running:
-            self._break_off(running)
+            self._abort(running)
 
-    def _break_off(self, running: _Running) -> None:
+    def _abort(self, running: _Running) -> None:
         """Abort a probe; its thread, if any, returns shortly afterwards."""
         if running.in_thread:
             running.session.abort()
@@ -263,7 +265,7 @@ class PymysqlProber:
         self._unwatch(session)
         running = self._reading.get(key)
         if running is not None:
-            self._break_off(running)
+            self._abort(running)
         else:
             session.close(politely=True)
 

@@ -33,7 +33,7 @@ class ProbeThreads(Generic[ResultT]):
         self._queue: SimpleQueue[tuple[Callable[[], ResultT], _OnEnd[ResultT]] | None] = SimpleQueue()
         self._ended: deque[tuple[_OnEnd[ResultT], ResultT | Exception]] = deque()
         self._lock = threading.Lock()
-        self._told = False
+        self._notified = False
         self._threads = 0
         self._busy = 0
 
@@ -56,8 +56,8 @@ class ProbeThreads(Generic[ResultT]):
                 result = error
             self._ended.append((on_end, result))
             with self._lock:
-                told, self._told = self._told, True
-            if not told:
+                was_notified, self._notified = self._notified, True
+            if not was_notified:
                 try:
                     self._loop.call_soon_threadsafe(self._drain)
                 except RuntimeError:
@@ -65,7 +65,7 @@ class ProbeThreads(Generic[ResultT]):
 
     def _drain(self) -> None:
         with self._lock:  # First, so that work that ends from now on wakes the loop again.
-            self._told = False
+            self._notified = False
         while self._ended:
             on_end, result = self._ended.popleft()
             self._busy -= 1

@@ -121,7 +121,7 @@ def primary_row(primary: consensus_pb2.Primary) -> Row:
 
 
 def findings_row(findings: Iterable[analysis_pb2.Finding]) -> list[Row]:
-    return [_finding(each) for each in findings if each.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM]
+    return [_finding(finding) for finding in findings if finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM]
 
 
 def _finding(finding: analysis_pb2.Finding) -> Row:
@@ -189,13 +189,15 @@ _UNTIL_WRITABLE: Final = frozenset(
 
 def _takeover_ms(recovery: recovery_pb2.Recovery) -> int | None:
     """Return the time from the first suspicion to a new writable primary; None if there is none."""
-    phases = {each.phase: each.elapsed.ToMilliseconds() for each in recovery.phases}
+    phases = {timing.phase: timing.elapsed.ToMilliseconds() for timing in recovery.phases}
     return sum(phases[name] for name in _UNTIL_WRITABLE & phases.keys()) if "promote" in phases else None
 
 
 def group_row(status: consensus_pb2.GetStatusResponse, settings: Sequence[registry_pb2.Setting]) -> Row:
     """Return this node, the leader, and whether automatic recoveries are off."""
-    switch = next((each.written for each in settings if each.name == "recoveries" and each.value == "off"), None)
+    switch = next(
+        (setting.written for setting in settings if setting.name == "recoveries" and setting.value == "off"), None
+    )
     return _compact(
         node=status.member.name,
         leader=status.leader.name,

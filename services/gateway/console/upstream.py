@@ -128,8 +128,10 @@ class BoardFeed:
             match message.WhichOneof("event"):
                 case "snapshot_part":
                     part = message.snapshot_part.part
-                    servers |= {endpoint_text(each.endpoint): rows.instance_row(each) for each in part.instances}
-                    clusters |= {each.cluster_id: rows.cluster_row(each) for each in part.clusters}
+                    servers |= {
+                        endpoint_text(instance.endpoint): rows.instance_row(instance) for instance in part.instances
+                    }
+                    clusters |= {cluster.cluster_id: rows.cluster_row(cluster) for cluster in part.clusters}
                     if message.snapshot_part.last:
                         self.board.replace("server", servers)
                         self.board.replace("cluster", clusters)
@@ -157,10 +159,12 @@ class BoardFeed:
             self._responds("analysis")
             if message.progress:
                 continue
-            found: dict[str, list[analysis_pb2.Finding]] = {endpoint_text(each): [] for each in message.ended}
+            findings: dict[str, list[analysis_pb2.Finding]] = {
+                endpoint_text(endpoint): [] for endpoint in message.ended
+            }
             for finding in message.changed:
-                found.setdefault(endpoint_text(finding.instance), []).append(finding)
-            values = {name: rows.findings_row(each) or None for name, each in found.items()}
+                findings.setdefault(endpoint_text(finding.instance), []).append(finding)
+            values = {name: rows.findings_row(of_instance) or None for name, of_instance in findings.items()}
             if first:
                 self.board.replace("findings", {name: value for name, value in values.items() if value})
                 first = False
@@ -193,12 +197,14 @@ class BoardFeed:
         while True:
             answer = await self._recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=_CALL_S)
             self._responds("recovery")
-            found = answer.blocked[:_MOST_BLOCKERS]
-            self.board.replace("blocker", {endpoint_text(each.instance): rows.blocker_row(each) for each in found})
+            blocked = answer.blocked[:_MOST_BLOCKERS]
+            self.board.replace("blocker", {endpoint_text(entry.instance): rows.blocker_row(entry) for entry in blocked})
             await asyncio.sleep(_POLL_S)
 
     async def _poll_protection(self) -> None:
         while True:
             answer = await self._recovery.ListProtection(recovery_pb2.ListProtectionRequest(), timeout=_CALL_S)
-            self.board.replace("protection", {each.cluster_id: rows.protection_row(each) for each in answer.clusters})
+            self.board.replace(
+                "protection", {cluster.cluster_id: rows.protection_row(cluster) for cluster in answer.clusters}
+            )
             await asyncio.sleep(_PROTECTION_S)

@@ -82,14 +82,14 @@ class OrchestratorApi:
             return _envelope("ERROR", _INSTEAD.get(name, unknown), None)
         query = {key: value.strip() for key, value in request.query.items()}
         try:
-            found = await handler(Asked(self._client, parts, query, user))
+            result = await handler(Asked(self._client, parts, query, user))
         except BadRequest as error:
             return _envelope("ERROR", str(error), None)
         except ConnectError as error:
             return _envelope("ERROR", error.message, None)
-        if isinstance(found, Envelope):
-            return _envelope("OK", found.message, found.details)
-        return Response.of_json(found)
+        if isinstance(result, Envelope):
+            return _envelope("OK", result.message, result.details)
+        return Response.of_json(result)
 
     def _check(self, name: str, parts: list[str]) -> Response | None:
         """Return the response to a health check, from memory; None for another route."""

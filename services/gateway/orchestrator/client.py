@@ -51,8 +51,8 @@ def hint_of(parts: Sequence[str]) -> str:
 def refusal_of(error: ConnectError) -> str:
     """Return why a change of the topology was refused; empty for other errors."""
     details = error_json(error).get("details", ())
-    found = (each.get("debug", {}).get("metadata", {}).get("refusal", "") for each in details)
-    return next(filter(None, found), "")
+    refusals = (detail.get("debug", {}).get("metadata", {}).get("refusal", "") for detail in details)
+    return next(filter(None, refusals), "")
 
 
 class ServiceClient:
@@ -70,15 +70,15 @@ class ServiceClient:
         return method.response.FromString(await self._calls.single(method, request, _TIMEOUT_S))
 
     async def listed(self, service: str, method_name: str, items: str, /, **fields: Any) -> list[Any]:
-        found: list[Any] = []
+        collected: list[Any] = []
         token = ""
         for _ in range(_MOST_PAGES):
             page = await self.call(service, method_name, page_size=_PAGE, page_token=token, **fields)
-            found += getattr(page, items)
+            collected += getattr(page, items)
             token = page.next_page_token
             if not token:
                 break
-        return found
+        return collected
 
     async def fleet(self, hint: str = "") -> Inventory:
         """Return the topology of a cluster, named by alias, id or a member; of all for an empty hint."""
@@ -87,9 +87,9 @@ class ServiceClient:
     async def instance(self, wanted: pb.Endpoint) -> tuple[pb.Instance, Inventory]:
         name = name_of(wanted)
         fleet = await self.fleet(name)
-        found = fleet.instances.get(name) or next(
-            (each for each in fleet.instances.values() if wanted in each.other_endpoints), None
+        instance = fleet.instances.get(name) or next(
+            (instance for instance in fleet.instances.values() if wanted in instance.other_endpoints), None
         )
-        if found is None:
+        if instance is None:
             raise BadRequest(f"{name} is not known")
-        return found, fleet
+        return instance, fleet

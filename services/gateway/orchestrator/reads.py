@@ -72,13 +72,13 @@ Handler = Callable[[Asked], Awaitable[Any]]
 
 
 async def _instance(asked: Asked) -> Any:
-    found, fleet = await asked.client.instance(asked.instance())
-    return fleet.instance(found)
+    instance, fleet = await asked.client.instance(asked.instance())
+    return fleet.instance(instance)
 
 
 async def _replicas(asked: Asked) -> Any:
-    found, fleet = await asked.client.instance(asked.instance())
-    return values.listed(fleet.replicas_of(found), fleet)
+    instance, fleet = await asked.client.instance(asked.instance())
+    return values.listed(fleet.replicas_of(instance), fleet)
 
 
 async def _cluster(asked: Asked) -> Any:
@@ -115,12 +115,12 @@ async def _primaries(asked: Asked) -> Any:
 
 async def _clusters(asked: Asked) -> Any:
     fleet = await asked.client.fleet()
-    return [fleet.cluster_name(each) for each in fleet.clusters]
+    return [fleet.cluster_name(cluster) for cluster in fleet.clusters]
 
 
 async def _clusters_info(asked: Asked) -> Any:
     fleet = await asked.client.fleet()
-    return [fleet.cluster(each) for each in fleet.clusters]
+    return [fleet.cluster(cluster) for cluster in fleet.clusters]
 
 
 def _selected(chosen: Callable[[pb.Instance, Asked], bool]) -> Handler:
@@ -128,7 +128,7 @@ def _selected(chosen: Callable[[pb.Instance, Asked], bool]) -> Handler:
 
     async def handler(asked: Asked) -> Any:
         fleet = await asked.client.fleet(asked.hint)
-        return values.listed((each for each in fleet.instances.values() if chosen(each, asked)), fleet)
+        return values.listed((instance for instance in fleet.instances.values() if chosen(instance, asked)), fleet)
 
     return handler
 
@@ -136,20 +136,23 @@ def _selected(chosen: Callable[[pb.Instance, Asked], bool]) -> Handler:
 async def _search(asked: Asked) -> Any:
     text = (asked.query.get("s") or asked.at(0)).lower()
     fleet = await asked.client.fleet()
-    found = [
-        each
-        for each in fleet.instances.values()
-        if text in f"{values.name_of(each.endpoint)} {each.alias} {each.version} {each.hostname}".lower()
-        or text in fleet.clusters.get(each.cluster_id, pb.Cluster()).alias.lower()
+    instances = [
+        instance
+        for instance in fleet.instances.values()
+        if text
+        in f"{values.name_of(instance.endpoint)} {instance.alias} {instance.version} {instance.hostname}".lower()
+        or text in fleet.clusters.get(instance.cluster_id, pb.Cluster()).alias.lower()
     ]
-    return values.listed(found, fleet)
+    return values.listed(instances, fleet)
 
 
 async def _osc(asked: Asked) -> Any:
     """Return the replicas whose lag represents the cluster, those with replicas first."""
     fleet = await _one(asked)
-    replicas = [each for each in fleet.instances.values() if each.channels and not each.HasField("downtime")]
-    replicas.sort(key=lambda each: len(fleet.replicas_of(each)), reverse=True)
+    replicas = [
+        instance for instance in fleet.instances.values() if instance.channels and not instance.HasField("downtime")
+    ]
+    replicas.sort(key=lambda replica: len(fleet.replicas_of(replica)), reverse=True)
     return values.listed(replicas[:_MOST_OSC], fleet)
 
 
@@ -163,7 +166,7 @@ def _topology(describe: Callable[[pb.Instance], str], separator: str = " ") -> H
 async def _analysis(asked: Asked) -> Any:
     findings = await asked.client.listed(ANALYSIS, "ListFindings", "findings", cluster=asked.hint)
     fleet = await asked.client.fleet(asked.hint)
-    return Envelope([values.analysis(each, fleet) for each in findings if each.orchestrator_code], "Analysis")
+    return Envelope([values.analysis(finding, fleet) for finding in findings if finding.orchestrator_code], "Analysis")
 
 
 async def _can_replicate(asked: Asked) -> Any:
@@ -178,33 +181,33 @@ async def _can_replicate(asked: Asked) -> Any:
 
 
 async def _errant(asked: Asked) -> Any:
-    found, _ = await asked.client.instance(asked.instance())
-    if not found.errant_gtid_set:
-        raise BadRequest(f"{values.name_of(found.endpoint)} has no errant transactions")
+    instance, _ = await asked.client.instance(asked.instance())
+    if not instance.errant_gtid_set:
+        raise BadRequest(f"{values.name_of(instance.endpoint)} has no errant transactions")
     raise BadRequest(
-        f"binary logs are not searched; errant transactions are {found.errant_gtid_set}: mysqlbinlog --include-gtids"
+        f"binary logs are not searched; errant transactions are {instance.errant_gtid_set}: mysqlbinlog --include-gtids"
     )
 
 
 async def _restart_statements(asked: Asked) -> Any:
-    found, _ = await asked.client.instance(asked.instance())
+    instance, _ = await asked.client.instance(asked.instance())
     query = asked.query.get("q", "")
-    runs = any(pb.THREAD_STATE_ON in (each.io_state, each.sql_state) for each in found.channels)
-    word = "SLAVE" if found.flavor == pb.FLAVOR_MARIADB or found.version.startswith("5.") else "REPLICA"
+    runs = any(pb.THREAD_STATE_ON in (channel.io_state, channel.sql_state) for channel in instance.channels)
+    word = "SLAVE" if instance.flavor == pb.FLAVOR_MARIADB or instance.version.startswith("5.") else "REPLICA"
     return Envelope([f"STOP {word}", query, f"START {word}"] if runs else [query])
 
 
 async def _tags(asked: Asked) -> Any:
-    found = await asked.client.listed(REGISTRY, "ListTags", "tags", instance=asked.instance())
-    return [values.tag_text(each) for each in found]
+    tags = await asked.client.listed(REGISTRY, "ListTags", "tags", instance=asked.instance())
+    return [values.tag_text(tag) for tag in tags]
 
 
 async def _tag_value(asked: Asked) -> Any:
     name = asked.query.get("tag") or asked.at(2)
-    found = await asked.client.listed(REGISTRY, "ListTags", "tags", instance=asked.instance(), name=name)
-    if not found:
+    tags = await asked.client.listed(REGISTRY, "ListTags", "tags", instance=asked.instance(), name=name)
+    if not tags:
         raise BadRequest(f"no tag {name} on {asked.at(0)}:{asked.at(1)}")
-    return found[0].value
+    return tags[0].value
 
 
 async def tagged(client: ServiceClient, text: str) -> list[pb.Endpoint]:
@@ -215,11 +218,11 @@ async def tagged(client: ServiceClient, text: str) -> list[pb.Endpoint]:
     """
     chosen: set[tuple[str, int]] | None = None
     excluded: set[tuple[str, int]] = set()
-    for part in filter(None, (each.strip() for each in text.split(","))):
+    for part in filter(None, (term.strip() for term in text.split(","))):
         name, equals, value = part.lstrip("~").partition("=")
         wanted = {"value": value} if equals else {}
-        found = await client.listed(REGISTRY, "ListTags", "tags", name=name, **wanted)
-        having = {(each.instance.host, each.instance.port) for each in found}
+        tags = await client.listed(REGISTRY, "ListTags", "tags", name=name, **wanted)
+        having = {(tag.instance.host, tag.instance.port) for tag in tags}
         if part.startswith("~"):
             excluded |= having
         else:
@@ -230,7 +233,7 @@ async def tagged(client: ServiceClient, text: str) -> list[pb.Endpoint]:
 
 
 async def _tagged(asked: Asked) -> Any:
-    return [values.key(each) for each in await tagged(asked.client, asked.query.get("tag", ""))]
+    return [values.key(endpoint) for endpoint in await tagged(asked.client, asked.query.get("tag", ""))]
 
 
 async def _pool_instances(asked: Asked) -> Any:
@@ -239,46 +242,51 @@ async def _pool_instances(asked: Asked) -> Any:
     is_pair = len(parts) > 1 and parts[1].isdecimal()
     hint, pool = (hint_of(parts[:2]), parts[2:]) if is_pair else (parts[0] if parts else "", parts[1:])
     fleet = await asked.client.fleet(hint)
-    found = [each for each in fleet.instances.values() if (pool[0] in each.pools if pool else each.pools)]
-    return Envelope(values.listed(found, fleet), "Cluster pool instances")
+    instances = [
+        instance for instance in fleet.instances.values() if (pool[0] in instance.pools if pool else instance.pools)
+    ]
+    return Envelope(values.listed(instances, fleet), "Cluster pool instances")
 
 
 async def _maintenances(asked: Asked) -> Any:
-    found = await asked.client.listed(REGISTRY, "ListMaintenances", "maintenances")
+    maintenances = await asked.client.listed(REGISTRY, "ListMaintenances", "maintenances")
     return [
         {
-            "MaintenanceId": each.maintenance_id,
-            "Key": values.key(each.target.instance),
-            "Owner": each.written.owner,
-            "Reason": each.written.reason,
+            "MaintenanceId": maintenance.maintenance_id,
+            "Key": values.key(maintenance.target.instance),
+            "Owner": maintenance.written.owner,
+            "Reason": maintenance.written.reason,
             "IsActive": True,
         }
-        for each in found
+        for maintenance in maintenances
     ]
 
 
 async def _in_maintenance(asked: Asked) -> Any:
-    found, _ = await asked.client.instance(asked.instance())
-    return Envelope(found.HasField("maintenance"), str(found.HasField("maintenance")).lower())
+    instance, _ = await asked.client.instance(asked.instance())
+    return Envelope(instance.HasField("maintenance"), str(instance.HasField("maintenance")).lower())
 
 
 async def _resolve(asked: Asked) -> Any:
-    found = await asked.client.call(DISCOVERY, "Resolve", endpoint=asked.instance(), connect=True)
-    if not found.connected:
-        raise BadRequest(found.error or "it does not accept connections")
-    return Envelope(values.name_of(found.endpoint), "Instance resolved")
+    response = await asked.client.call(DISCOVERY, "Resolve", endpoint=asked.instance(), connect=True)
+    if not response.connected:
+        raise BadRequest(response.error or "it does not accept connections")
+    return Envelope(values.name_of(response.endpoint), "Instance resolved")
 
 
 async def recoveries(asked: Asked, **fields: Any) -> list[recovery_pb2.Recovery]:
     """Return recoveries, newest first; changes of a topology are not among them."""
-    found = await asked.client.call(RECOVERY, "ListRecoveries", page_size=_RECENT, **fields)
-    return [each for each in found.recoveries if each.kind != recovery_pb2.RECOVERY_KIND_TOPOLOGY_CHANGE]
+    response = await asked.client.call(RECOVERY, "ListRecoveries", page_size=_RECENT, **fields)
+    return [recovery for recovery in response.recoveries if recovery.kind != recovery_pb2.RECOVERY_KIND_TOPOLOGY_CHANGE]
 
 
 async def recovery_id_of(asked: Asked, text: str) -> str:
     """Return the id of a recovery, given the id or its number."""
     numbered = await recoveries(asked) if text.isdecimal() else []
-    return next((each.recovery_id for each in numbered if str(values.recovery_number(each.recovery_id)) == text), text)
+    return next(
+        (recovery.recovery_id for recovery in numbered if str(values.recovery_number(recovery.recovery_id)) == text),
+        text,
+    )
 
 
 async def _audit_recovery(asked: Asked) -> Any:
@@ -289,59 +297,59 @@ async def _audit_recovery(asked: Asked) -> Any:
                 values.recovery((await asked.client.call(RECOVERY, "GetRecovery", recovery_id=recovery_id)).recovery)
             ]
         case ["cluster" | "alias", name, *page]:
-            found = await recoveries(asked, cluster=name)
+            records = await recoveries(asked, cluster=name)
         case page:
-            found = await recoveries(asked)
-    return [values.recovery(each) for each in _paged(found, page)]
+            records = await recoveries(asked)
+    return [values.recovery(recovery) for recovery in _paged(records, page)]
 
 
-def _paged(found: list[T], page: Sequence[str]) -> list[T]:
+def _paged(items: list[T], page: Sequence[str]) -> list[T]:
     """Return one page, so that a client that reads pages until one is empty comes to an end; all without a number."""
     if not page or not page[0].isdecimal():
-        return found
+        return items
     start = int(page[0]) * _PAGE
-    return found[start : start + _PAGE]
+    return items[start : start + _PAGE]
 
 
 async def _recovery_steps(asked: Asked) -> Any:
-    found = await asked.client.call(RECOVERY, "GetRecovery", recovery_id=asked.at(0))
-    return values.steps(found.recovery)
+    response = await asked.client.call(RECOVERY, "GetRecovery", recovery_id=asked.at(0))
+    return values.steps(response.recovery)
 
 
 async def _active_recovery(asked: Asked) -> Any:
     states = [recovery_pb2.Recovery.STATE_RUNNING]
-    return [values.recovery(each) for each in await recoveries(asked, cluster=asked.hint, states=states)]
+    return [values.recovery(recovery) for recovery in await recoveries(asked, cluster=asked.hint, states=states)]
 
 
 async def _recent_recovery(asked: Asked) -> Any:
-    return [values.recovery(each) for each in await recoveries(asked, cluster=asked.hint, unacknowledged=True)]
+    return [values.recovery(recovery) for recovery in await recoveries(asked, cluster=asked.hint, unacknowledged=True)]
 
 
 async def _blocked(asked: Asked) -> Any:
-    found = await asked.client.call(RECOVERY, "ListBlockers")
+    response = await asked.client.call(RECOVERY, "ListBlockers")
     fleet = await asked.client.fleet()
     return [
         {
-            "FailedInstanceKey": values.key(each.instance),
-            "ClusterName": fleet.cluster_name(each.cluster_id),
-            "Analysis": each.orchestrator_code,
-            "Reason": each.reason,
+            "FailedInstanceKey": values.key(entry.instance),
+            "ClusterName": fleet.cluster_name(entry.cluster_id),
+            "Analysis": entry.orchestrator_code,
+            "Reason": entry.reason,
         }
-        for each in found.blocked
+        for entry in response.blocked
     ]
 
 
 async def _audit(asked: Asked) -> Any:
-    found = await asked.client.call(AUDIT, "ListAuditRecords", page_size=_RECENT)
+    response = await asked.client.call(AUDIT, "ListAuditRecords", page_size=_RECENT)
     return [
         {
-            "AuditId": each.audit_id,
-            "AuditTimestamp": each.start_time.ToDatetime().strftime("%Y-%m-%d %H:%M:%S"),
-            "AuditType": each.method.rpartition("/")[2],
+            "AuditId": record.audit_id,
+            "AuditTimestamp": record.start_time.ToDatetime().strftime("%Y-%m-%d %H:%M:%S"),
+            "AuditType": record.method.rpartition("/")[2],
             "AuditInstanceKey": {"Hostname": "", "Port": 0},
-            "Message": f"{each.caller}: {each.arguments} {each.problem}".strip(),
+            "Message": f"{record.caller}: {record.arguments} {record.problem}".strip(),
         }
-        for each in _paged(list(found.records), asked.path)
+        for record in _paged(list(response.records), asked.path)
     ]
 
 
@@ -351,8 +359,8 @@ async def _global_recoveries(asked: Asked) -> Any:
 
 
 async def group(asked: Asked) -> consensus_pb2.GetStatusResponse:
-    found: consensus_pb2.GetStatusResponse = await asked.client.call(GROUP, "GetStatus")
-    return found
+    response: consensus_pb2.GetStatusResponse = await asked.client.call(GROUP, "GetStatus")
+    return response
 
 
 async def _raft_state(asked: Asked) -> Any:
@@ -365,28 +373,28 @@ async def _raft_leader(asked: Asked) -> Any:
 
 
 async def _raft_peers(asked: Asked) -> Any:
-    return [each.raft_endpoint for each in (await group(asked)).members]
+    return [member.raft_endpoint for member in (await group(asked)).members]
 
 
 async def _raft_health(asked: Asked) -> Any:
-    found = await group(asked)
-    if not found.HasField("leader"):
+    status = await group(asked)
+    if not status.HasField("leader"):
         raise BadRequest("there is no leader")
     return "healthy"
 
 
 async def _status(asked: Asked) -> Any:
-    found = await group(asked)
-    leads = found.role == consensus_pb2.ROLE_LEADER
+    status = await group(asked)
+    leads = status.role == consensus_pb2.ROLE_LEADER
     details = {
-        "Healthy": found.HasField("leader"),
-        "Hostname": found.member.name,
+        "Healthy": status.HasField("leader"),
+        "Hostname": status.member.name,
         "IsActiveNode": leads,
-        "ActiveNode": {"Hostname": found.leader.name},
-        "AvailableNodes": [{"Hostname": each.name} for each in found.members],
-        "RaftLeader": found.leader.raft_endpoint,
+        "ActiveNode": {"Hostname": status.leader.name},
+        "AvailableNodes": [{"Hostname": member.name} for member in status.members],
+        "RaftLeader": status.leader.raft_endpoint,
         "IsRaftLeader": leads,
-        "RaftLeaderURI": found.leader.api_endpoint,
+        "RaftLeaderURI": status.leader.api_endpoint,
     }
     return Envelope(details, "Application node is healthy")
 

@@ -57,27 +57,33 @@ class Inventory:
     """A snapshot, in the order in which orchestrator lists servers."""
 
     def __init__(self, snapshot: pb.TopologySnapshot) -> None:
-        self.clusters: Mapping[str, pb.Cluster] = {each.cluster_id: each for each in snapshot.clusters}
+        self.clusters: Mapping[str, pb.Cluster] = {cluster.cluster_id: cluster for cluster in snapshot.clusters}
         self.instances: Mapping[str, pb.Instance] = {
-            name_of(each.endpoint): each
-            for each in sorted(snapshot.instances, key=lambda each: (each.endpoint.host, each.endpoint.port))
+            name_of(instance.endpoint): instance
+            for instance in sorted(
+                snapshot.instances, key=lambda instance: (instance.endpoint.host, instance.endpoint.port)
+            )
         }
         self._replicas: dict[str, list[pb.Instance]] = {}
-        for each in self.instances.values():
-            for channel in each.channels:
-                self._replicas.setdefault(name_of(channel.source), []).append(each)
+        for instance in self.instances.values():
+            for channel in instance.channels:
+                self._replicas.setdefault(name_of(channel.source), []).append(instance)
 
     def replicas_of(self, instance: pb.Instance) -> Sequence[pb.Instance]:
         return self._replicas.get(name_of(instance.endpoint), ())
 
     def roots(self) -> list[pb.Instance]:
-        return [each for each in self.instances.values() if self._source(each) is None or each.co_primary]
+        return [
+            instance for instance in self.instances.values() if self._source(instance) is None or instance.co_primary
+        ]
 
     def _source(self, instance: pb.Instance) -> pb.Instance | None:
-        return next((found for each in instance.channels if (found := self.instances.get(name_of(each.source)))), None)
+        return next(
+            (source for channel in instance.channels if (source := self.instances.get(name_of(channel.source)))), None
+        )
 
     def primaries(self) -> list[pb.Instance]:
-        names = [name_of(each.primary) for each in self.clusters.values() if each.HasField("primary")]
+        names = [name_of(cluster.primary) for cluster in self.clusters.values() if cluster.HasField("primary")]
         return [self.instances[name] for name in names if name in self.instances]
 
     def cluster_name(self, cluster_id: str) -> str:
@@ -100,7 +106,7 @@ class Inventory:
     def instance(self, instance: pb.Instance) -> Values:
         """Return an instance with all names that orchestrator's users rely on."""
         cluster = self.clusters.get(instance.cluster_id, pb.Cluster())
-        replicas = [key(each.endpoint) for each in self.replicas_of(instance)]
+        replicas = [key(replica.endpoint) for replica in self.replicas_of(instance)]
         return {
             "Key": key(instance.endpoint),
             "InstanceAlias": instance.alias,
@@ -170,7 +176,7 @@ def _replication(instance: pb.Instance) -> Values:
 
 def _gtid(instance: pb.Instance) -> Values:
     is_mariadb = instance.flavor == pb.FLAVOR_MARIADB
-    positioned = any(each.gtid_positioning for each in instance.channels)
+    positioned = any(channel.gtid_positioning for channel in instance.channels)
     return {
         "GTIDMode": instance.gtid_mode,
         "SupportsOracleGTID": instance.gtid_mode == "ON",
@@ -207,7 +213,7 @@ def _reading(instance: pb.Instance) -> Values:
         "IsRecentlyChecked": reading.last_check_valid or reading.outdated,
         "SecondsSinceLastSeen": {"Int64": max(age_s, 0), "Valid": seen},
         "LastDiscoveryLatency": reading.latency.ToNanoseconds(),
-        "Problems": [pb.Problem.Name(each).removeprefix("PROBLEM_").lower() for each in instance.problems],
+        "Problems": [pb.Problem.Name(problem).removeprefix("PROBLEM_").lower() for problem in instance.problems],
     }
 
 
@@ -230,7 +236,7 @@ def _decisions(instance: pb.Instance) -> Values:
 
 
 def analysis(finding: analysis_pb2.Finding, fleet: Inventory) -> Values:
-    counts, replicas = finding.counts, [key(each) for each in finding.replicas]
+    counts, replicas = finding.counts, [key(replica) for replica in finding.replicas]
     instance = fleet.instances.get(name_of(finding.instance), pb.Instance())
     return {
         "AnalyzedInstanceKey": key(finding.instance),
@@ -275,44 +281,44 @@ def recovery_number(recovery_id: str) -> int:
     return int.from_bytes(sha256(recovery_id.encode()).digest()[:6])
 
 
-def recovery(found: recovery_pb2.Recovery) -> Values:
-    is_known = found.HasField("acknowledgement")
+def recovery(record: recovery_pb2.Recovery) -> Values:
+    is_known = record.HasField("acknowledgement")
     return {
-        "Id": recovery_number(found.recovery_id),
-        "UID": found.recovery_id,
+        "Id": recovery_number(record.recovery_id),
+        "UID": record.recovery_id,
         "AnalysisEntry": {
-            "AnalyzedInstanceKey": key(found.failed),
-            "ClusterDetails": {"ClusterName": name_of(found.failed), "ClusterAlias": found.cluster_alias},
-            "Analysis": found.orchestrator_code,
-            "Description": found.description,
+            "AnalyzedInstanceKey": key(record.failed),
+            "ClusterDetails": {"ClusterName": name_of(record.failed), "ClusterAlias": record.cluster_alias},
+            "Analysis": record.orchestrator_code,
+            "Description": record.description,
         },
-        "SuccessorKey": key(found.successor) if found.HasField("successor") else None,
-        "IsActive": found.state == recovery_pb2.Recovery.STATE_RUNNING,
-        "IsSuccessful": found.state in _SUCCEEDED,
-        "LostReplicas": [key(each) for each in found.lost_replicas],
-        "AllErrors": [found.error] if found.error else [],
-        "RecoveryStartTimestamp": _time(found.start_time),
-        "RecoveryEndTimestamp": _time(found.end_time) if found.HasField("end_time") else "",
-        "ProcessingNodeHostname": found.node,
+        "SuccessorKey": key(record.successor) if record.HasField("successor") else None,
+        "IsActive": record.state == recovery_pb2.Recovery.STATE_RUNNING,
+        "IsSuccessful": record.state in _SUCCEEDED,
+        "LostReplicas": [key(replica) for replica in record.lost_replicas],
+        "AllErrors": [record.error] if record.error else [],
+        "RecoveryStartTimestamp": _time(record.start_time),
+        "RecoveryEndTimestamp": _time(record.end_time) if record.HasField("end_time") else "",
+        "ProcessingNodeHostname": record.node,
         "Acknowledged": is_known,
-        "AcknowledgedBy": found.acknowledgement.owner if is_known else "",
-        "AcknowledgedComment": found.acknowledgement.comment if is_known else "",
+        "AcknowledgedBy": record.acknowledgement.owner if is_known else "",
+        "AcknowledgedComment": record.acknowledgement.comment if is_known else "",
     }
 
 
-def steps(found: recovery_pb2.Recovery) -> list[Values]:
+def steps(record: recovery_pb2.Recovery) -> list[Values]:
     return [
         {
-            "RecoveryUID": found.recovery_id,
-            "AuditAt": _time(each.start_time),
-            "Message": f"{name_of(each.instance)}: {each.outcome or each.error or '; '.join(each.statements)}",
+            "RecoveryUID": record.recovery_id,
+            "AuditAt": _time(step.start_time),
+            "Message": f"{name_of(step.instance)}: {step.outcome or step.error or '; '.join(step.statements)}",
         }
-        for each in found.steps
+        for step in record.steps
     ]
 
 
 def listed(instances: Iterable[pb.Instance], fleet: Inventory) -> list[Values]:
-    return [fleet.instance(each) for each in instances]
+    return [fleet.instance(instance) for instance in instances]
 
 
 _MOST_DEPTH: Final = 50
@@ -347,7 +353,7 @@ def facts(instance: pb.Instance) -> tuple[str, ...]:
         "ro" if instance.read_only else "rw",
         instance.binlog_format if instance.log_bin else "nobinlog",
         ">>" if instance.log_replica_updates else "",
-        "GTID" if instance.gtid_mode == "ON" or any(each.gtid_positioning for each in instance.channels) else "",
+        "GTID" if instance.gtid_mode == "ON" or any(channel.gtid_positioning for channel in instance.channels) else "",
         "downtimed" if instance.HasField("downtime") else "",
     )
 
@@ -372,7 +378,7 @@ def tabulated(instance: pb.Instance) -> str:
 
 def tags(instance: pb.Instance) -> str:
     """Return the tags as `[role=backup,old]`."""
-    return f"[{','.join(tag_text(each) for each in instance.tags)}]"
+    return f"[{','.join(tag_text(tag) for tag in instance.tags)}]"
 
 
 def tag_text(tag: pb.Tag) -> str:

@@ -33,7 +33,9 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     known_of = [_had(other) for other in others]
     pieces = []
     for (domain, writer), last in _had(server).items():
-        known = max((each[domain, writer] for each in known_of if (domain, writer) in each), default=None)
+        known = max(
+            (sequences[domain, writer] for sequences in known_of if (domain, writer) in sequences), default=None
+        )
         # A server that has nothing of this writer may have been made from a backup, which keeps no such state.
         if writer == server.server_id and known is not None and last > known:
             pieces.append(f"{domain}-{writer}-{known + 1}-{last}")

@@ -87,7 +87,7 @@ class _GtidMap(Generic[Key]):
     @property
     def _is_long(self) -> bool:
         members = self._members
-        return len(members) > _MANY or any(len(found) > _MANY for found in members.values())
+        return len(members) > _MANY or any(len(member) > _MANY for member in members.values())
 
     def _operand(self, other: object) -> Self:
         if not isinstance(other, type(self)):
@@ -104,11 +104,11 @@ class _GtidMap(Generic[Key]):
         if mine is theirs:
             return mine
         more: dict[Key, Intervals | str] = {}
-        for key, found in theirs.items():
+        for key, intervals in theirs.items():
             known = mine.get(key)
             if known is None:
-                more[key] = found
-            elif known != found and (united := union(spans_of(known), spans_of(found))) != spans_of(known):
+                more[key] = intervals
+            elif known != intervals and (united := union(spans_of(known), spans_of(intervals))) != spans_of(known):
                 more[key] = united
         return {**mine, **more} if more else mine
 
@@ -233,9 +233,9 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
 
     def each(self) -> Iterator[str]:
         """Yield every transaction in the order of the set: `uuid:7`, or tagged `uuid:tag:7`."""
-        for (uuid, tag), found in self._members.items():
+        for (uuid, tag), intervals in self._members.items():
             name = f"{uuid}:{tag}" if tag else uuid
-            yield from (f"{name}:{number}" for first, last in spans_of(found) for number in range(first, last + 1))
+            yield from (f"{name}:{number}" for first, last in spans_of(intervals) for number in range(first, last + 1))
 
     def uuids(self) -> frozenset[str]:
         """Return the server UUIDs in the set, in lower case."""
@@ -244,12 +244,12 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
     def without_uuids(self, uuids: Iterable[str]) -> Self:
         """Return the set without the transactions of these servers, tagged or not."""
         dropped = {uuid.lower() for uuid in uuids}
-        return type(self)({key: found for key, found in self._members.items() if key[0] not in dropped})
+        return type(self)({key: intervals for key, intervals in self._members.items() if key[0] not in dropped})
 
     def only_uuids(self, uuids: Iterable[str]) -> Self:
         """Return only the transactions of these servers, tagged or not."""
         kept = {uuid.lower() for uuid in uuids}
-        return type(self)({key: found for key, found in self._members.items() if key[0] in kept})
+        return type(self)({key: intervals for key, intervals in self._members.items() if key[0] in kept})
 
     def __str__(self) -> str:
         """Return the canonical text: sorted, lower case, no white space; all supported servers can parse it."""
@@ -260,14 +260,17 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
 
     def _written(self) -> str:
         parts: dict[str, list[str]] = {}
-        for (uuid, tag), found in self._members.items():  # Sorted, so the untagged transactions of a UUID come first.
+        for (
+            uuid,
+            tag,
+        ), intervals in self._members.items():  # Sorted, so the untagged transactions of a UUID come first.
             written = parts.setdefault(uuid, [uuid])
             if tag:
                 written.append(tag)
-            if isinstance(found, str):
-                written.append(found.partition(":")[2])
+            if isinstance(intervals, str):
+                written.append(intervals.partition(":")[2])
             else:
-                written += [f"{first}-{last}" if first < last else str(first) for first, last in found]
+                written += [f"{first}-{last}" if first < last else str(first) for first, last in intervals]
         return ",".join(":".join(written) for written in parts.values())
 
 
@@ -343,31 +346,33 @@ class MariadbGtidSet(_GtidMap[int]):
     def without_domains(self, domains: Iterable[int]) -> Self:
         """Return the set without the transactions of some domains."""
         dropped = set(domains)
-        return self._with({domain: found for domain, found in self._members.items() if domain not in dropped})
+        return self._with({domain: intervals for domain, intervals in self._members.items() if domain not in dropped})
 
     def without_servers(self, server_ids: Iterable[int]) -> Self:
         """Return the set without the domains whose newest transaction one of these servers wrote."""
         dropped = set(server_ids)
-        kept = {domain: found for domain, found in self._members.items() if self._servers[domain] not in dropped}
+        kept = {
+            domain: intervals for domain, intervals in self._members.items() if self._servers[domain] not in dropped
+        }
         return type(self)(kept, self._servers)
 
     def parted_domains(self, other: Self) -> frozenset[int]:
         """Return the domains in which both sets end with the same sequence number from different servers: a fork."""
         return frozenset(
             domain
-            for domain, found in self._members.items()
+            for domain, intervals in self._members.items()
             if domain in other._members
-            and found[-1][1] == other._members[domain][-1][1]
+            and intervals[-1][1] == other._members[domain][-1][1]
             and self._servers[domain] != other._servers[domain]
         )
 
     def __str__(self) -> str:
         """Return positions, or `domain-server-first-last` for parts that are not positions; sorted by domain."""
         return ",".join(
-            f"{domain}-{self._servers[domain]}-{last}" if first == 1 and len(found) == 1
+            f"{domain}-{self._servers[domain]}-{last}" if first == 1 and len(intervals) == 1
             else f"{domain}-{self._servers[domain]}-{first}-{last}"
-            for domain, found in self._members.items()
-            for first, last in spans_of(found)
+            for domain, intervals in self._members.items()
+            for first, last in spans_of(intervals)
         )  # fmt: skip
 
 

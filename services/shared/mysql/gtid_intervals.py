@@ -133,10 +133,10 @@ class RecentTexts(Generic[Value]):
         self._older: dict[str, Value] = {}
 
     def get(self, text: str) -> Value | None:
-        found = self._newer.get(text)
-        if found is None and (found := self._older.get(text)) is not None:
-            self.put(text, found)
-        return found
+        value = self._newer.get(text)
+        if value is None and (value := self._older.get(text)) is not None:
+            self.put(text, value)
+        return value
 
     def put(self, text: str, value: Value) -> None:
         size = len(text) * self._per_character + _ENTRY
@@ -185,8 +185,8 @@ def read_members(text: str) -> Mapping[tuple[str, str], Intervals | str]:
         if checked is not None and (key := (part[:_UUID_LENGTH], "")) not in members:
             members[key] = checked
             continue
-        for key, found in _read_part(part) if part else ():
-            members[key] = union(spans_of(members.get(key, ())), found)
+        for key, intervals in _read_part(part) if part else ():
+            members[key] = union(spans_of(members.get(key, ())), intervals)
     return members
 
 
@@ -217,7 +217,7 @@ def count_of(member: Intervals | str) -> int:
     if not isinstance(member, str):
         return count(member)
     _, *items = member.split(":")
-    spans = [each.partition("-") for each in items if "-" in each]
+    spans = [item.partition("-") for item in items if "-" in item]
     return len(items) - len(spans) + sum(int(last) - int(first) + 1 for first, _, last in spans)
 
 
@@ -247,7 +247,7 @@ def _read_uuid_set(part: str) -> tuple[tuple[tuple[str, str], Intervals], ...]:
             raise GtidFormatError(f"{item[:_SHOWN]!r} in {part[:_SHOWN]!r} is neither an interval nor a tag")
     if open_tag:
         raise GtidFormatError(f"{part[:_SHOWN]!r} names no transaction")
-    return tuple((key, canonical(found)) for key, found in members.items())
+    return tuple((key, canonical(intervals)) for key, intervals in members.items())
 
 
 def interval_of(first: str, last: str | None, flavor: Flavor) -> Interval:

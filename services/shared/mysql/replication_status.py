@@ -118,9 +118,9 @@ class ContactTimes:
             if self._counters.get(channel.name) != counters:
                 self._heard[channel.name] = now
             self._counters[channel.name] = counters
-        return tuple(self._heard_by(channel, now) for channel in channels)
+        return tuple(self._with_last_heartbeat(channel, now) for channel in channels)
 
-    def _heard_by(self, channel: ReplicationChannel, now: datetime) -> ReplicationChannel:
+    def _with_last_heartbeat(self, channel: ReplicationChannel, now: datetime) -> ReplicationChannel:
         heard = self._heard[channel.name]
         return altered(channel, last_heartbeat_time=heard, heartbeat_age=max(now - heard, timedelta()))
 
@@ -198,10 +198,10 @@ def _without_space(value: object) -> str:
 def _number(value: object) -> int:
     """Return a port or an error number, 0 = none; raise `ValueError` if it is too large to be valid."""
     text = _text(value)
-    found = int(text) if text.isdecimal() else 0
-    if found > _LARGEST:
+    number = int(text) if text.isdecimal() else 0
+    if number > _LARGEST:
         raise ValueError(f"{text} is too large for a port or an error number")
-    return found
+    return number
 
 
 def _count(value: object) -> int | None:
@@ -337,12 +337,12 @@ def _filters(channel: str, rows: Sequence[Row]) -> ReplicationFilters:
     status = next((row for row in rows if row.get("Channel_Name") == channel), None)
     if status is not None:
         return ReplicationFilters(**_filter_lists(status))  # type: ignore[arg-type]  # Names and tuples of names.
-    found = {
+    lists = {
         _LISTS[str(row["FILTER_NAME"])]: _rules(str(row["FILTER_NAME"]), _text(row["FILTER_RULE"]))
         for row in rows
         if str(row.get("CHANNEL_NAME")) == channel and str(row["FILTER_NAME"]) in _LISTS
     }
-    return ReplicationFilters(**found)  # type: ignore[arg-type]  # Names and tuples of names.
+    return ReplicationFilters(**lists)  # type: ignore[arg-type]  # Names and tuples of names.
 
 
 def _filter_lists(row: Row) -> dict[str, tuple[str, ...]]:
@@ -410,11 +410,13 @@ def with_failed_workers(
     channels: Iterable[ReplicationChannel], rows: Iterable[Mapping[str, Any]]
 ) -> tuple[ReplicationChannel, ...]:
     """Return the channels with the failed workers from the rows of `SELECT_FAILED_WORKERS`, by id."""
-    found: dict[str, list[ApplierWorker]] = {}
+    workers: dict[str, list[ApplierWorker]] = {}
     for row in rows:
         worker = ApplierWorker(int(row["worker"]), int(row["number"]), str(row["text"])[:LONGEST_TEXT])
-        found.setdefault(str(row["channel"]), []).append(worker)
+        workers.setdefault(str(row["channel"]), []).append(worker)
     return tuple(
-        replace(channel, failed_workers=tuple(sorted(found.get(channel.name, ()), key=lambda worker: worker.worker_id)))
+        replace(
+            channel, failed_workers=tuple(sorted(workers.get(channel.name, ()), key=lambda worker: worker.worker_id))
+        )
         for channel in channels
     )

@@ -87,13 +87,13 @@ class Columns:
 
     def note(self, statement: str, number: int, described: bytes, columns: tuple[Column, ...]) -> None:
         """Cache a description; if the statement has many, it replaces the oldest one."""
-        found = self._known.get((statement, number), [])
-        if len(described) > _LONGEST_DESCRIPTION or any(described == one for one, _ in found):
+        descriptions = self._known.get((statement, number), [])
+        if len(described) > _LONGEST_DESCRIPTION or any(described == one for one, _ in descriptions):
             return
         self._size += len(described)
         if self._size > _MOST_DESCRIBED:
             self._known, self._size = {}, len(described)
-        self._known[statement, number] = [*found[1 - _DESCRIPTIONS_KEPT :], (described, columns)]
+        self._known[statement, number] = [*descriptions[1 - _DESCRIPTIONS_KEPT :], (described, columns)]
 
 
 class LazyRows(Sequence[Row]):
@@ -116,7 +116,7 @@ class LazyRows(Sequence[Row]):
         self._count = count
         self._rows: list[Row] | None = None
 
-    def _taken_apart(self) -> list[Row]:
+    def _parsed_rows(self) -> list[Row]:
         if self._rows is None:
             packets = _Packets(bytes, self.raw)
             self._rows = [_row(self.columns, packets.next()) for _ in range(self._count)]
@@ -127,13 +127,13 @@ class LazyRows(Sequence[Row]):
     @overload
     def __getitem__(self, index: slice) -> Sequence[Row]: ...
     def __getitem__(self, index: int | slice) -> Row | Sequence[Row]:
-        return self._taken_apart()[index]
+        return self._parsed_rows()[index]
 
     def __len__(self) -> int:
         return self._count
 
     def __iter__(self) -> Iterator[Row]:
-        return iter(self._taken_apart())
+        return iter(self._parsed_rows())
 
 
 def sparing(receive: Callable[[int], bytes]) -> Callable[[], bytes]:

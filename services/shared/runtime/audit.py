@@ -57,7 +57,7 @@ class _Writer:
     def fields(self, message: Message) -> dict[str, Any]:
         values: dict[str, Any] = {}
         for field in message.DESCRIPTOR.fields:
-            if not _is_said(message, field):
+            if not _is_recorded(message, field):
                 continue
             if self._room <= 0:
                 values[_MORE] = "more"
@@ -69,7 +69,9 @@ class _Writer:
 
     def _value(self, field: Any, value: Any) -> Any:
         if isinstance(value, Mapping):
-            return {self._text(str(key)): self._text(str(each)) for key, each in islice(value.items(), _MAX_ITEMS)}
+            return {
+                self._text(str(key)): self._text(str(element)) for key, element in islice(value.items(), _MAX_ITEMS)
+            }
         if field.is_repeated:
             return self._items(field, value)
         return self._single(field, value)
@@ -110,7 +112,7 @@ class _Writer:
         return text
 
 
-def _is_said(message: Message, field: Any) -> bool:
+def _is_recorded(message: Message, field: Any) -> bool:
     """Return whether a field is recorded. Boolean fields always are: `read_only` is what `SetReadOnly` is about."""
     if field.is_repeated:
         return len(getattr(message, field.name)) > 0
@@ -219,8 +221,8 @@ def _no_call_fails(method: str) -> Iterator[None]:
 
 def _message_type(method: str, which: str) -> Any:
     """Return the class of the requests (`input_type`) or answers (`output_type`) of a method."""
-    found = descriptor_pool.Default().FindMethodByName(method.strip("/").replace("/", "."))
-    return message_factory.GetMessageClass(getattr(found, which))
+    descriptor = descriptor_pool.Default().FindMethodByName(method.strip("/").replace("/", "."))
+    return message_factory.GetMessageClass(getattr(descriptor, which))
 
 
 def _claimed_name(request: Message) -> str:

@@ -49,9 +49,9 @@ class RoleMissing(DomainError):
     def __str__(self) -> str:
         if not self.required:
             return f"{self.method} may not be called"
-        return f"{self.method} needs the role {self.required}, and {self.caller} has {self.role}: {self._cure()}"
+        return f"{self.method} needs the role {self.required}, and {self.caller} has {self.role}: {self._remedy()}"
 
-    def _cure(self) -> str:
+    def _remedy(self) -> str:
         if self.caller == UNKNOWN.name:
             return "the kernel reports no user for this connection; connect to the port of the service itself"
         cure = f'use a token, or list "{self.caller}" under "{self.required}" in the ROLES_FILE of the services'

@@ -147,7 +147,7 @@ class Arrivals:
         if now >= self._second_ends:
             self._second_ends = now + 1
             self._arrived.clear()
-            self._refused_until = {each: until for each, until in self._refused_until.items() if until > now}
+            self._refused_until = {client: until for client, until in self._refused_until.items() if until > now}
         self._arrived[name] += weight
         if self._arrived[name] > MOST_PER_S:
             if name not in self._refused_until:
@@ -176,12 +176,16 @@ class CallLimits(HandlerInterceptor):
         async def single(request: Any, context: Any) -> Any:
             caller = current_caller()
             if caller.role is Role.VIEWER:
-                await self._turn(caller)
+                await self._wait_for_slot(caller)
             return await behaviour(_decoded(request, decode, caller), context)
 
         async def streaming(request: Any, context: Any) -> AsyncIterator[Any]:
             caller = current_caller()
-            asked = _each(request, decode, caller) if handler.request_streaming else _decoded(request, decode, caller)
+            asked = (
+                _decoded_stream(request, decode, caller)
+                if handler.request_streaming
+                else _decoded(request, decode, caller)
+            )
             if caller.role is Role.VIEWER:
                 self._count(caller, _REQUEST_STREAM if handler.request_streaming else 1)
             async for response in behaviour(asked, context):
@@ -190,7 +194,7 @@ class CallLimits(HandlerInterceptor):
         wrapped = streaming if handler.response_streaming else single
         return handler._replace(request_deserializer=bytes, **{name: wrapped})
 
-    async def _turn(self, caller: Caller) -> None:
+    async def _wait_for_slot(self, caller: Caller) -> None:
         """Wait until a call of a viewer may run.
 
         Its turn ends with its task: when the caller has received the response, which is in memory until then.
@@ -240,6 +244,8 @@ def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller)
     return request
 
 
-async def _each(requests: AsyncIterator[bytes], decode: Callable[[bytes], Any], caller: Caller) -> AsyncIterator[Any]:
+async def _decoded_stream(
+    requests: AsyncIterator[bytes], decode: Callable[[bytes], Any], caller: Caller
+) -> AsyncIterator[Any]:
     async for data in requests:
         yield _decoded(data, decode, caller)

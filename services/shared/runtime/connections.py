@@ -55,13 +55,13 @@ def _socket(descriptor: int) -> socket.socket | None:
     except OSError:
         return None
     try:
-        found = socket.socket(fileno=copy)
+        duplicate = socket.socket(fileno=copy)
     except OSError:
         os.close(copy)
         return None
-    if found.family in (socket.AF_INET, socket.AF_INET6):
-        return found
-    found.close()
+    if duplicate.family in (socket.AF_INET, socket.AF_INET6):
+        return duplicate
+    duplicate.close()
     return None
 
 

@@ -23,14 +23,14 @@ class ExclusiveResource(ABC):
             with self.lock:
                 yield
         finally:
-            self._tidy()
+            self._close_if_released()
 
     def release(self) -> None:
         """Close the resource, now or after its current use. Never waits."""
         self.released = True
-        self._tidy()
+        self._close_if_released()
 
-    def _tidy(self) -> None:
+    def _close_if_released(self) -> None:
         if self.released and self.lock.acquire(blocking=False):
             try:
                 self.drop()

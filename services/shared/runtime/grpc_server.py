@@ -165,7 +165,9 @@ def _registering_for_nodes(server: grpc.aio.Server) -> Any:
 
     def add(service_name: str, method_handlers: Mapping[str, Any]) -> None:
         own = {
-            name: each for name, each in method_handlers.items() if REQUIRED.get(f"/{service_name}/{name}") is Role.NODE
+            name: handler
+            for name, handler in method_handlers.items()
+            if REQUIRED.get(f"/{service_name}/{name}") is Role.NODE
         }
         if own:
             register(service_name, own)
@@ -308,15 +310,15 @@ def server_credentials(settings: ServiceSettings) -> grpc.ServerCredentials:
         """Return the configuration for new connections, None = unchanged; called for each of them in a gRPC thread."""
         nonlocal present
         try:
-            found = read()
+            latest = read()
         except OSError as error:
             log.error("tls.unusable", extra={"file": str(error.filename), "problem": error.strerror})
             return None
-        if found == present:
+        if latest == present:
             return None
-        present = found
+        present = latest
         log.info("tls.read")
-        return configuration(*found)
+        return configuration(*latest)
 
     return grpc.dynamic_ssl_server_credentials(configuration(*present), changed, require_client_authentication=True)  # type: ignore[arg-type]  # None = unchanged.
 

@@ -55,13 +55,13 @@ class HealthServicer(health_pb2_grpc.HealthServicer):
         self, request: health_pb2.HealthCheckRequest, context: Any
     ) -> AsyncIterator[health_pb2.HealthCheckResponse]:
         """Stream the current status and each change; an unknown name may become known later."""
-        told = None
+        last_sent = None
         while True:
             changed = self._changed
             answer = self._answer(request.service)
-            if answer != told:
+            if answer != last_sent:
                 yield answer
-                told = answer
+                last_sent = answer
             if self._stopping:
                 return
             await changed.wait()

@@ -50,10 +50,10 @@ class LocalUsers:
         kernel.setblocking(False)
         self._kernel = kernel.detach()  # It stays open as long as the process runs.
         self._sequence = 0
-        if self._is_ignorant():
+        if self._kernel_omits_connections():
             raise OSError("the kernel was built without inet_diag")
 
-    def _is_ignorant(self) -> bool:
+    def _kernel_omits_connections(self) -> bool:
         """Return whether the kernel fails to report a connection that certainly exists.
 
         Return False if no test connection can be opened: otherwise a user who occupies all ports while a service starts
@@ -202,7 +202,7 @@ class LoopbackIdentities:
         """Create it for a server at this address; raise `OSError` if the platform names no owner of a socket."""
         self._users = local_users()
         hosts = ("127.0.0.1", "::1") if host == "localhost" else (host,)
-        self._servers: tuple[Endpoint, ...] = tuple((each, port) for each in hosts)
+        self._servers: tuple[Endpoint, ...] = tuple((address, port) for address in hosts)
         self._own = {uid: Identity(f"unix:{user_name(uid)}", own=True) for uid in (0, os.geteuid())}
         self._settled: dict[Endpoint, bytes] = {}
         """The socket that was last seen at each port of a client: no more than there are ports."""

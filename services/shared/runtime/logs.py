@@ -56,7 +56,7 @@ def _escaped(line: str) -> str:
     """Return a line without control and bidirectional characters, which may come from servers and affect a terminal."""
     if line.isprintable():
         return line
-    return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in line)
+    return "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in line)
 
 
 class JsonFormatter(logging.Formatter):

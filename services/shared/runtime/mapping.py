@@ -120,19 +120,19 @@ def mapping(
     """
     named = {"key": "endpoint", **(names or {})}
     known = structs.fields(value) if issubclass(value, Struct) else dataclasses.fields(value)  # type: ignore[arg-type]
-    fields = [each for each in known if named.get(each.name) != ""]
+    fields = [field for field in known if named.get(field.name) != ""]
     described = message.DESCRIPTOR.fields_by_name
-    unmatched = {named.get(each.name, each.name) for each in fields} ^ (set(described) - set(without))
+    unmatched = {named.get(field.name, field.name) for field in fields} ^ (set(described) - set(without))
     if unmatched:
         raise TypeError(f"{value.__name__} and {message.DESCRIPTOR.full_name} differ in {', '.join(sorted(unmatched))}")
     hints = typing.get_type_hints(value)
     scope: dict[str, Any] = {"value_type": value, "message_type": message}
     out, back = [], []
-    for each in fields:
-        field = described[named.get(each.name, each.name)]
-        to_field, from_field = _expressions(each.name, hints[each.name], each.default, field, scope)
+    for attribute in fields:
+        field = described[named.get(attribute.name, attribute.name)]
+        to_field, from_field = _expressions(attribute.name, hints[attribute.name], attribute.default, field, scope)
         out.append(f"{field.name}={to_field}")
-        back.append(f"{each.name}={from_field}")
+        back.append(f"{attribute.name}={from_field}")
     code = (
         f"def to_proto(value):\n    return message_type({', '.join(out)})\n"
         "def from_proto(message, **more):\n    has = message.HasField\n"
@@ -155,7 +155,7 @@ def enum_mapping(
 
 def _expressions(name: str, hint: Any, default: Any, field: Any, scope: dict[str, Any]) -> tuple[str, str]:
     """Return the code that converts a field to its message, and back; what it calls is added to the scope."""
-    arguments = [each for each in typing.get_args(hint) if each not in (types.NoneType, ...)]
+    arguments = [argument for argument in typing.get_args(hint) if argument not in (types.NoneType, ...)]
     optional, several = isinstance(hint, types.UnionType), typing.get_origin(hint) is tuple
     kind = arguments[0] if optional or several else hint
     given, received = f"value.{name}", f"message.{field.name}"
@@ -190,7 +190,11 @@ def _members(kind: type[EnumT], described: EnumDescriptor) -> dict[int, EnumT]:
     prefix = described.values_by_number[0].name.removesuffix("UNSPECIFIED")
     numbers = {
         "UNKNOWN": 0,
-        **{each.name.removeprefix(prefix): each.number for each in described.values if each.number},
+        **{
+            enum_value.name.removeprefix(prefix): enum_value.number
+            for enum_value in described.values
+            if enum_value.number
+        },
     }
     missing = kind.__members__.keys() - numbers.keys()
     if missing:

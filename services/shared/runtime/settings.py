@@ -36,8 +36,8 @@ METRICS_EXPORTERS: Final = "opentelemetry_metrics_exporter"
 
 def load_exporter(group: str, name: str) -> Any:
     """Create the exporter with a name from one of these groups; raise `ValueError` if it is not installed."""
-    (found,) = entry_points(group=group, name=name)
-    return found.load()()
+    (entry_point,) = entry_points(group=group, name=name)
+    return entry_point.load()()
 
 
 PRIVATE: Final = 0o077
@@ -168,7 +168,7 @@ class ServiceSettings(BaseSettings):
         return init_settings, _Environment(settings_cls), _Environment(settings_cls, env_prefix=ALL_SERVICES)
 
     @model_validator(mode="after")
-    def _tls_is_whole(self) -> Self:
+    def _check_tls(self) -> Self:
         parts = (self.tls_cert_file, self.tls_key_file, self.tls_ca_file)
         if any(parts) and not all(parts):
             raise ValueError("set all of tls_cert_file, tls_key_file and tls_ca_file, or none")

@@ -33,7 +33,7 @@ def shown(text: str, most_bytes: int = _MOST_TEXT_BYTES) -> str:
     half = most_bytes // 2
     if len(text) > most_bytes:
         text = f"{text[:half]}…{text[-half:]}"
-    plain = "".join(each if each.isprintable() or each == "\n" else _escaped(each) for each in text).encode()
+    plain = "".join(char if char.isprintable() or char == "\n" else _escaped(char) for char in text).encode()
     if len(plain) > most_bytes:
         plain = plain[:half] + b"..." + plain[-half:]
     return plain.decode(errors="ignore")

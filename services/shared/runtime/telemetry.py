@@ -97,8 +97,8 @@ class Metrics:
         with contextlib.suppress(TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 head = await reader.readuntil(b"\r\n\r\n")
-                found = head.startswith((b"GET /metrics ", b"GET /metrics?"))
-                writer.write(_response(self._recent()) if found else _NOT_FOUND)
+                is_metrics = head.startswith((b"GET /metrics ", b"GET /metrics?"))
+                writer.write(_response(self._recent()) if is_metrics else _NOT_FOUND)
                 await writer.drain()
         writer.close()
 

@@ -22,8 +22,8 @@ def sampled_span(trace_id: int, span_id: int) -> SpanContext:
 
 def running_span() -> SpanContext | None:
     """Return the span in which this task runs; None = it belongs to no sampled trace."""
-    found = trace.get_current_span().get_span_context()
-    return found if found.trace_flags.sampled else None
+    context = trace.get_current_span().get_span_context()
+    return context if context.trace_flags.sampled else None
 
 
 def continue_trace(trace_id: int, span_id: int) -> None:
@@ -33,8 +33,8 @@ def continue_trace(trace_id: int, span_id: int) -> None:
 
 def trace_metadata() -> tuple[tuple[str, str], ...]:
     """Return the metadata with which a call belongs to the span of this task."""
-    found = running_span()
-    return () if found is None else (("traceparent", f"00-{found.trace_id:032x}-{found.span_id:016x}-01"),)
+    context = running_span()
+    return () if context is None else (("traceparent", f"00-{context.trace_id:032x}-{context.span_id:016x}-01"),)
 
 
 def context_of(headers: Mapping[str, str]) -> Context:

@@ -148,15 +148,15 @@ class TraceInterceptor(grpc.aio.ServerInterceptor):
         handler = await continuation(handler_call_details)
         if handler is None or handler.request_streaming or handler.response_streaming:
             return handler
-        noted = handler._replace(unary_unary=_noting(handler.unary_unary))
+        noted = handler._replace(unary_unary=_with_trace_logging(handler.unary_unary))
 
-        async def found(_: grpc.HandlerCallDetails) -> Any:
+        async def return_handler(_: grpc.HandlerCallDetails) -> Any:
             return noted
 
-        return await self._inner.intercept_service(found, handler_call_details)
+        return await self._inner.intercept_service(return_handler, handler_call_details)
 
 
-def _noting(behaviour: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+def _with_trace_logging(behaviour: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
     """Return a handler whose log lines name the trace, and that marks the span of a failed call.
 
     The error becomes a gRPC status only further out.

@@ -41,7 +41,7 @@ class TopologyFollower:
         part = snapshot_from_proto(message.snapshot_part.part)
         newer = map(reading_update_from_proto, message.snapshot_part.readings)
         self._instances |= part.instances
-        self._instances |= {each.key: renewed(part.instances[each.key], each) for each in newer}
+        self._instances |= {update.key: renewed(part.instances[update.key], update) for update in newer}
         self._clusters |= part.clusters
         if not message.snapshot_part.last:
             return None

@@ -54,7 +54,7 @@ def _minutes_as_duration(value: Any) -> Any:
     return f"{60 * value}s" if value else None
 
 
-def _as_it_is(value: Any) -> Any:
+def _unchanged(value: Any) -> Any:
     return value
 
 
@@ -81,24 +81,24 @@ _OF_SETTINGS: Final[Spellings] = {
     "ReasonableInstanceCheckSeconds": ("reasonable_instance_check", _as_duration),
     "ReasonableReplicationLagSeconds": ("reasonable_replication_lag", _as_duration),
     "ReasonableLockedSemiSyncMasterSeconds": ("reasonable_locked_semi_sync", _as_duration),
-    "EnforceExactSemiSyncReplicas": ("enforce_exact_semi_sync_replicas", _as_it_is),
-    "RecoverNonWriteableMaster": ("recover_read_only_primary", _as_it_is),
-    "ReduceReplicationAnalysisCount": ("reduce_analysis_count", _as_it_is),
-    "RecoveryIgnoreHostnameFilters": ("recovery_ignore_hostname_filters", _as_it_is),
+    "EnforceExactSemiSyncReplicas": ("enforce_exact_semi_sync_replicas", _unchanged),
+    "RecoverNonWriteableMaster": ("recover_read_only_primary", _unchanged),
+    "ReduceReplicationAnalysisCount": ("reduce_analysis_count", _unchanged),
+    "RecoveryIgnoreHostnameFilters": ("recovery_ignore_hostname_filters", _unchanged),
 }
 _OF_POLICY: Final[Spellings] = {
-    "PreventCrossDataCenterMasterFailover": ("prevent_cross_data_center", _as_it_is),
-    "PreventCrossRegionMasterFailover": ("prevent_cross_region", _as_it_is),
+    "PreventCrossDataCenterMasterFailover": ("prevent_cross_data_center", _unchanged),
+    "PreventCrossRegionMasterFailover": ("prevent_cross_region", _unchanged),
     "FailMasterPromotionOnLagMinutes": ("fail_promotion_on_lag", _minutes_as_duration),
-    "FailMasterPromotionIfSQLThreadNotUpToDate": ("fail_promotion_if_applier_behind", _as_it_is),
+    "FailMasterPromotionIfSQLThreadNotUpToDate": ("fail_promotion_if_applier_behind", _unchanged),
     "DelayMasterPromotionIfSQLThreadNotUpToDate": None,  # A promotion always waits for the applier.
-    "PromotionIgnoreHostnameFilters": ("promotion_ignore_hosts", _as_it_is),
-    "LowerReplicaVersionAllowed": ("lower_replica_version_allowed", _as_it_is),
-    "VerifyReplicationFilters": ("verify_replication_filters", _as_it_is),
-    "CoMasterRecoveryMustPromoteOtherCoMaster": ("co_primary_must_promote_other", _as_it_is),
-    "EnforceExactSemiSyncReplicas": ("enforce_exact_semi_sync_replicas", _as_it_is),
-    "RecoverLockedSemiSyncMaster": ("recover_locked_semi_sync", _as_it_is),
-    "RecoverNonWriteableMaster": ("recover_read_only_primary", _as_it_is),
+    "PromotionIgnoreHostnameFilters": ("promotion_ignore_hosts", _unchanged),
+    "LowerReplicaVersionAllowed": ("lower_replica_version_allowed", _unchanged),
+    "VerifyReplicationFilters": ("verify_replication_filters", _unchanged),
+    "CoMasterRecoveryMustPromoteOtherCoMaster": ("co_primary_must_promote_other", _unchanged),
+    "EnforceExactSemiSyncReplicas": ("enforce_exact_semi_sync_replicas", _unchanged),
+    "RecoverLockedSemiSyncMaster": ("recover_locked_semi_sync", _unchanged),
+    "RecoverNonWriteableMaster": ("recover_read_only_primary", _unchanged),
     "ReasonableMaintenanceReplicationLagSeconds": ("reasonable_maintenance_lag", _as_duration),
 }
 ORCHESTRATOR: Final[Mapping[str, Spellings]] = {SETTINGS: _OF_SETTINGS, POLICY: _OF_POLICY}

@@ -139,5 +139,7 @@ class Suspicion:
     @property
     def nothing_listens(self) -> bool:
         """Whether the host of the instance refuses connections to its port, as this node sees it."""
-        own = (each for each in self.evidence if each.observer is None)
-        return any(each.kind is EvidenceKind.REFUSED and each.error_number == errno.ECONNREFUSED for each in own)
+        own = (evidence for evidence in self.evidence if evidence.observer is None)
+        return any(
+            evidence.kind is EvidenceKind.REFUSED and evidence.error_number == errno.ECONNREFUSED for evidence in own
+        )

@@ -86,7 +86,7 @@ def renewed(instance: Instance, update: ReadingUpdate) -> Instance:
     )
     channels = instance.channels
     if len(channels) == len(update.channels):
-        channels = tuple(_heard(*pair) for pair in zip(channels, update.channels, strict=True))
+        channels = tuple(_with_heartbeat(*pair) for pair in zip(channels, update.channels, strict=True))
     newer = altered(
         instance,
         reading=reading,
@@ -127,7 +127,7 @@ def _moved(
     )
 
 
-def _heard(channel: ReplicationChannel, update: ChannelUpdate | ReplicationChannel) -> ReplicationChannel:
+def _with_heartbeat(channel: ReplicationChannel, update: ChannelUpdate | ReplicationChannel) -> ReplicationChannel:
     return altered(
         channel,
         last_heartbeat_time=update.last_heartbeat_time,
@@ -149,7 +149,7 @@ def with_times_of(known: Instance, newer: Instance, reading: Reading) -> Instanc
         gtid_read_time=newer.gtid_read_time,
         binlog_position_time=newer.binlog_position_time,
         semi_sync=semi_sync,
-        channels=tuple([_heard(*pair) for pair in zip(known.channels, newer.channels, strict=True)]),
+        channels=tuple([_with_heartbeat(*pair) for pair in zip(known.channels, newer.channels, strict=True)]),
     )
 
 

@@ -96,8 +96,12 @@ class TopologySnapshot:
         Args:
             renewed: Newer readings in which only times and positions differ, so that the indexes stay as they are.
         """
-        newer = {each.key: each for each in changed}
-        kept = {key: each for key, each in self.instances.items() if key not in removed} if removed else self.instances
+        newer = {instance.key: instance for instance in changed}
+        kept = (
+            {key: instance for key, instance in self.instances.items() if key not in removed}
+            if removed
+            else self.instances
+        )
         snapshot = replace(self, instances={**kept, **(renewed or {}), **newer}, **facts)
         changes = [(self.instances.get(key), newer.get(key)) for key in newer.keys() | removed]
         if len(changes) <= _FEW + len(kept) // 10:  # Otherwise it is faster to rebuild the indexes.
@@ -111,20 +115,20 @@ Index = Mapping[object, frozenset[InstanceKey]]
 
 _FEW: Final = 10
 _PLACES: Final[Mapping[str, Callable[[Instance], Iterable[object]]]] = {
-    "_replicas": lambda each: each.sources,
-    "_names": lambda each: each.other_endpoints,
-    "_uuids": lambda each: (each.server_uuid,) if each.server_uuid else (),
-    "_members": lambda each: (each.cluster_id,),
+    "_replicas": lambda instance: instance.sources,
+    "_names": lambda instance: instance.other_endpoints,
+    "_uuids": lambda instance: (instance.server_uuid,) if instance.server_uuid else (),
+    "_members": lambda instance: (instance.cluster_id,),
 }
 """The indexes of a snapshot, with the function that returns the keys of an instance in each."""
 
 
 def _index(name: str, instances: Iterable[Instance]) -> Index:
-    places, found = _PLACES[name], defaultdict[object, set[InstanceKey]](set)
+    places, keys_by_place = _PLACES[name], defaultdict[object, set[InstanceKey]](set)
     for instance in instances:
         for place in places(instance):
-            found[place].add(instance.key)
-    return {place: frozenset(keys) for place, keys in found.items()}
+            keys_by_place[place].add(instance.key)
+    return {place: frozenset(keys) for place, keys in keys_by_place.items()}
 
 
 def _moved(name: str, index: Index, changes: Iterable[tuple[Instance | None, Instance | None]]) -> Index:
@@ -190,18 +194,18 @@ class SnapshotChanges:
             self._changed.pop(key, None)
             self._renewed.pop(key, None)
         self._removed.update(removed)
-        self._changed.update((each.key, each) for each in changed)
+        self._changed.update((instance.key, instance) for instance in changed)
         self._facts.update(facts)
 
     def renew(self, newer: Iterable[Instance]) -> None:
         """Apply readings of known instances in which only times and positions differ."""
-        for each in newer:
-            (self._changed if each.key in self._changed else self._renewed)[each.key] = each
+        for instance in newer:
+            (self._changed if instance.key in self._changed else self._renewed)[instance.key] = instance
 
     def change_clusters(self, changed: Iterable[Cluster], removed: Collection[str]) -> None:
         """Apply new and changed clusters, and remove others."""
-        newer = {each.cluster_id: each for each in changed}
+        newer = {cluster.cluster_id: cluster for cluster in changed}
         if not newer and not removed:
             return
         known = dict(self._snapshot.clusters) if self._clusters is None else self._clusters
-        self._clusters = {name: each for name, each in known.items() if name not in removed} | newer
+        self._clusters = {name: cluster for name, cluster in known.items() if name not in removed} | newer

@@ -102,7 +102,7 @@ class SnapshotFile:
     def channel_says(self, key: InstanceKey, channel: str, name: str) -> bool:
         """Return whether a field of a channel, which is found by its name, is present and not null."""
         written = self._written[key].get("channels") or []
-        return any(_says(each, name) for each in written if (each.get("name") or "") == channel)
+        return any(_says(raw, name) for raw in written if (raw.get("name") or "") == channel)
 
     def error(self, path: Path, problem: str) -> SnapshotFileError:
         """Return an error about one value, for callers with additional checks."""
@@ -164,7 +164,7 @@ def read_snapshot(
     written = whole.get("instances") or []
     for endpoint in _endpoints(snapshot, written):
         endpoint.port = endpoint.port or DEFAULT_PORT
-    by_key = {key_from_proto(each.endpoint): told for each, told in zip(snapshot.instances, written, strict=True)}
+    by_key = {key_from_proto(instance.endpoint): raw for instance, raw in zip(snapshot.instances, written, strict=True)}
     return SnapshotFile(_without_dead_ends(snapshot_from_proto(snapshot)), messages, lines, by_key)
 
 
@@ -219,8 +219,8 @@ def _without_dead_ends(snapshot: TopologySnapshot) -> TopologySnapshot:
 def _error(lines: Mapping[Path, int], path: Path, problem: str) -> SnapshotFileError:
     """Return an error about a value, or about its parent if the value is absent."""
     plain = _as_in_proto(path)
-    found = next((lines[plain[:length]] for length in range(len(path), -1, -1) if plain[:length] in lines), 1)
-    return SnapshotFileError(_dotted(path), found, problem)
+    line = next((lines[plain[:length]] for length in range(len(path), -1, -1) if plain[:length] in lines), 1)
+    return SnapshotFileError(_dotted(path), line, problem)
 
 
 def _as_in_proto(path: Path) -> Path:
@@ -289,11 +289,11 @@ def _wrong(value: Any, descriptor: Descriptor, path: Path) -> Iterator[tuple[Pat
     if not isinstance(value, dict):
         yield path, "expected an object {…}"
         return
-    fields = {name: each for each in descriptor.fields for name in (each.name, each.json_name)}
+    fields = {name: field for field in descriptor.fields for name in (field.name, field.json_name)}
     for name, content in value.items():
         place = (*path, name)
         if name not in fields:
-            known = ", ".join(each.name for each in descriptor.fields)
+            known = ", ".join(field.name for field in descriptor.fields)
             yield place, f"{descriptor.name} has no such field; it has {known}"
         elif content is not None:
             yield from _wrong_field(content, fields[name], place)
@@ -349,19 +349,19 @@ def _flavor(instance: pb.Instance) -> Flavor | None:
     if instance.version or instance.version_comment:
         return flavor_of(instance.version, instance.version_comment)
     received = [channel.received_gtid_set for channel in instance.channels]
-    told = next((text for text in (*(getattr(instance, name) for name in _SETS), *received) if text.strip()), "")
-    if not told and not instance.gtid_mode:
+    gtid_text = next((text for text in (*(getattr(instance, name) for name in _SETS), *received) if text.strip()), "")
+    if not gtid_text and not instance.gtid_mode:
         return None
-    return Flavor.MARIADB if _MARIADB_GTID.match(told) else Flavor.MYSQL
+    return Flavor.MARIADB if _MARIADB_GTID.match(gtid_text) else Flavor.MYSQL
 
 
 def _endpoints(snapshot: pb.TopologySnapshot, written: Sequence[Any]) -> Iterator[pb.Endpoint]:
     """Yield the endpoints for which an absent port is the default one; for a source, port 0 means no source."""
-    for instance, told in zip(snapshot.instances, written, strict=True):
+    for instance, raw in zip(snapshot.instances, written, strict=True):
         yield instance.endpoint
         yield from instance.reported_replicas
         for number, channel in enumerate(instance.channels):
-            if not _says(told, "channels", number, "source", "port"):
+            if not _says(raw, "channels", number, "source", "port"):
                 yield channel.source
     for cluster in snapshot.clusters:
         if cluster.HasField("primary"):

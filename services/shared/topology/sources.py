@@ -76,12 +76,12 @@ class Upstream:
 
     def includes(self, primary: Instance) -> bool:
         """Return whether transactions of the primary reach the replica, directly or through a member of its group."""
-        return any(each.key == primary.key or _in_one_group(each, primary) for each in self.servers)
+        return any(server.key == primary.key or _in_one_group(server, primary) for server in self.servers)
 
 
 def upstream_of(replica: Instance, at: Callable[[InstanceKey], Instance | None]) -> Upstream:
     """Return the servers whose transactions reach a replica; `at` returns an instance, None = unknown."""
-    found = {replica.key: replica}
+    visited = {replica.key: replica}
     complete = True
     ahead = [replica]
     while ahead:
@@ -91,10 +91,10 @@ def upstream_of(replica: Instance, at: Callable[[InstanceKey], Instance | None])
             source = at(channel.source)
             if source is None or source.reading.last_seen_time is None or not channel.replicating:
                 complete = False
-            elif source.key not in found:
-                found[source.key] = source
+            elif source.key not in visited:
+                visited[source.key] = source
                 ahead.append(source)
-    return Upstream(tuple(found.values())[1:], complete)
+    return Upstream(tuple(visited.values())[1:], complete)
 
 
 def _is_stopped(channel: ReplicationChannel) -> bool:
@@ -124,8 +124,9 @@ def unpromotable_because(replica: Instance, *, by_gtid: bool = True) -> list[str
         "its binary log is disabled, or not known to be enabled": replica.log_bin is not True,
         "it does not log replicated transactions, or is not known to": replica.log_replica_updates is not True,
         "its promotion rule is MUST_NOT": replica.promotion_rule is PromotionRule.MUST_NOT,
-        "it does not use GTID positioning": by_gtid and not all(each.gtid_positioning for each in replica.channels),
-        "its applier stopped with an error": any(each.sql_errno for each in replica.channels),
+        "it does not use GTID positioning": by_gtid
+        and not all(channel.gtid_positioning for channel in replica.channels),
+        "its applier stopped with an error": any(channel.sql_errno for channel in replica.channels),
         "it replicates from several sources": len(replica.sources) > 1,
     }
     return [reason for reason, holds in reasons.items() if holds]

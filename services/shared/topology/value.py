@@ -18,7 +18,7 @@ class _Fields:
     def __get__(self, value: Value | None, kind: type[Value]) -> dict[str, Field[Any]]:
         if kind not in self._known:
             self._known[kind] = {
-                each.name: each for each in fields(make_dataclass(kind.__name__, kind.__struct_fields__))
+                field.name: field for field in fields(make_dataclass(kind.__name__, kind.__struct_fields__))
             }
         return self._known[kind]
 

@@ -93,7 +93,7 @@ def test_every_statement_may_be_the_last(tmp_path: Path, states: list[StoredStat
     for began, write in enumerate(WRITES, start=1):
         store.write(write)
         done = began
-        store.tidy(idle=True)
+        store.maintain(idle=True)
     cut("")
     store._database.raw.set_trace_callback(None)
     store.close()

@@ -82,7 +82,7 @@ def fetch_group(database: Database, damage: str, says: str, left: int) -> None:
     store.write(StoreWrite(1, HardState(9), truncate_from=2, entries=entries(2, term=9)))
     store.write(StoreWrite(compact_to=LogMark(3, 1)))
     store.probe()
-    assert not store.tidy(idle=True)
+    assert not store.maintain(idle=True)
     store.close()
     assert contents(database) == before
     assert database.load()[1].quarantine == state.quarantine

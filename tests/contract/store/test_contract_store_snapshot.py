@@ -34,12 +34,12 @@ def test_compaction_forgets_rows_bit_by_bit(database: Database) -> None:
     left = [len(rows_in_log(database))]
     more = True
     while more:
-        more = store.tidy(idle=False)
+        more = store.maintain(idle=False)
         left.append(len(rows_in_log(database)))
 
     assert left == [last - 1, last - 1 - FORGET_ROWS, last - 1 - 2 * FORGET_ROWS, 10]
     assert store.load() == state
-    assert not store.tidy(idle=True)
+    assert not store.maintain(idle=True)
 
 
 def test_compaction_that_was_cut_off_goes_on_after_a_restart(database: Database) -> None:
@@ -50,7 +50,7 @@ def test_compaction_that_was_cut_off_goes_on_after_a_restart(database: Database)
     store, state = database.load()
     assert state.entries == entries(*range(21, 30))
     assert len(rows_in_log(database)) == 28
-    while store.tidy(idle=True):
+    while store.maintain(idle=True):
         pass
     assert rows_in_log(database) == list(range(21, 30))
 

@@ -82,7 +82,7 @@ def test_operator_can_look_while_a_member_runs(sqlite: Database, file: Path) -> 
 def test_member_that_looks_at_its_log_still_says_that_the_index_is_in_use(sqlite: Database, file: Path) -> None:
     store, _ = sqlite.load()
     store.write(StoreWrite(1, entries=entries(2)))
-    store.tidy(idle=False)
+    store.maintain(idle=False)
     # What SQLite does for whoever opens a database: with this lock it would make the index anew (os_unix.c).
     take = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'r+b'), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 128)"
     taken = subprocess.run([sys.executable, "-c", take, f"{file}-shm"], capture_output=True, text=True, check=False)
@@ -122,10 +122,10 @@ def test_grown_write_ahead_log_is_moved_into_the_database_between_writes(sqlite:
     store, _ = sqlite.load()
     wal = WriteAheadLog(file)
     grow(store, 2, 5)
-    store.tidy(idle=False)
+    store.maintain(idle=False)
     assert wal.waiting > 5_000_000, "not worth the time yet"
     grow(store, 7, 15)
-    store.tidy(idle=False)
+    store.maintain(idle=False)
     assert wal.waiting == 0
     assert wal.length > 16_000_000, "its space is used again"
     grow(store, 22, 1)
@@ -136,7 +136,7 @@ def test_idle_member_moves_what_there_is(sqlite: Database, file: Path) -> None:
     store, _ = sqlite.load()
     store.write(StoreWrite(1, entries=entries(2)))
     assert WriteAheadLog(file).waiting > 0
-    store.tidy(idle=True)
+    store.maintain(idle=True)
     assert WriteAheadLog(file).waiting == 0
 
 
@@ -144,7 +144,7 @@ def test_huge_write_ahead_log_is_made_short(sqlite: Database, file: Path) -> Non
     store, _ = sqlite.load()
     grow(store, 2, 75)
     assert WriteAheadLog(file).length > 64 * 1024 * 1024
-    store.tidy(idle=False)
+    store.maintain(idle=False)
     assert WriteAheadLog(file).length == 0
 
 
@@ -154,10 +154,10 @@ def test_reader_of_an_operator_does_not_stop_the_member(sqlite: Database, file: 
     reader.execute("BEGIN")
     reader.execute("SELECT count(*) FROM raft_log").fetchone()
     grow(store, 2, 20)
-    store.tidy(idle=True)
+    store.maintain(idle=True)
     store.write(StoreWrite(9, entries=entries(22)))
     reader.close()
-    store.tidy(idle=True)
+    store.maintain(idle=True)
     assert WriteAheadLog(file).waiting == 0
 
 
@@ -165,10 +165,10 @@ def test_ballast_is_given_up_for_room_and_kept_again_when_there_is(sqlite: Datab
     store, _ = sqlite.load(ballast=1 << 20, room=1)
     ballast = file.with_name(file.name + ".ballast")
     assert ballast.stat().st_size == 1 << 20
-    store.relieve()
+    store.free_space()
     assert not ballast.exists()
     assert store.has_room()
-    store.tidy(idle=True)
+    store.maintain(idle=True)
     assert ballast.exists()
 
 

@@ -65,7 +65,7 @@ def main(directory: Path) -> int:
             os.write(done, b"b")
             store.write(write)
             os.write(done, b"a")
-            store.tidy(idle=write.number % 3 == 0)
+            store.maintain(idle=write.number % 3 == 0)
     except StoreFull:
         return FULL
     except StoreBroken:

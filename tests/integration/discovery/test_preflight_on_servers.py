@@ -1,4 +1,4 @@
-"""What a preflight says of real servers: what is broken is named, and the statements it names mend it."""
+"""What a preflight says of real servers: what is broken is named, and the statements it names fix it."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def checks(fleet: Fleet, name: str, found: Iterable[pb.Advice]) -> set[str]:
         pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb, id="mariadb"),
     ],
 )
-async def test_what_is_broken_is_named_and_its_statements_mend_it(
+async def test_what_is_broken_is_named_and_its_statements_fix_it(
     lab: Lab, start_discovery: StartDiscovery, flavor: Flavor
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=HARDENED[flavor])

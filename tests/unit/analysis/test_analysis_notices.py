@@ -262,7 +262,7 @@ def test_a_replica_that_reads_from_another_name_of_its_source_is_its_replica() -
     assert A.PARTIAL_PARTITION in found(named, reader)
 
 
-def test_slow_timers_are_mended_by_statements_of_the_server_itself() -> None:
+def test_slow_timers_are_fixed_by_statements_of_the_server_itself() -> None:
     """MariaDB has other words for them than MySQL."""
     slow = with_channel(replace(R1, flavor=Flavor.MARIADB), heartbeat_period=timedelta(seconds=30))
     (told,) = notices(P, slow, R2)

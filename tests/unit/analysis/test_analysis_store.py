@@ -145,7 +145,7 @@ def test_a_store_that_cannot_be_opened_is_told() -> None:
 
 
 class BrokenArchive:
-    """An archive that fails, until it is mended."""
+    """An archive that fails, until it is fixed."""
 
     def __init__(self) -> None:
         self.broken = True

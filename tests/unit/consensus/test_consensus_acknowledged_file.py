@@ -60,9 +60,9 @@ def test_record_follows_each_term_and_every_thousand_entries(path: Path) -> None
 
 def test_record_is_lowered_before_a_truncation(path: Path) -> None:
     file = begun(path)
-    file.take_back(SAID.index + 5)
+    file.lower_index(SAID.index + 5)
     assert AcknowledgedFile(path).forgotten(replace(SAID, index=SAID.index - 1)) != ""
-    file.take_back(100)
+    file.lower_index(100)
     assert AcknowledgedFile(path).forgotten(replace(SAID, index=100)) == ""
 
 
@@ -70,7 +70,7 @@ def test_record_is_lowered_before_a_truncation(path: Path) -> None:
 def test_torn_record_leaves_the_one_before(path: Path, torn: int) -> None:
     file = begun(path)
     for index in range(torn + 1):
-        file.take_back(2_000 - index)
+        file.lower_index(2_000 - index)
     file.close()
     content = bytearray(path.read_bytes())
     newest = max((0, 4096), key=lambda at: int(content[at:].split(b" ", 1)[0]))

@@ -39,32 +39,32 @@ def test_message_leaves_when_its_batch_is_durable_and_not_before() -> None:
 def test_rows_ride_once_and_in_order_in_the_first_write_after_they_waited_for_others() -> None:
     rows = UnwrittenRows()
     write, ripe = StoreWrite(5), 100 + RIPE_NS
-    assert rows.ride(write, MARK, ripe) == write
+    assert rows.piggyback(write, MARK, ripe) == write
     rows.add([row("a")], now=100)
     rows.add([row("b")], now=200)
     assert rows.due_at == 100 + WAIT_NS
-    assert rows.ride(write, MARK, ripe - 1) == write
-    assert rows.ride(write, MARK, ripe) == StoreWrite(5, changes=(row("a"), row("b")), mark=MARK)
-    assert rows.ride(write, MARK, ripe) == write
+    assert rows.piggyback(write, MARK, ripe - 1) == write
+    assert rows.piggyback(write, MARK, ripe) == StoreWrite(5, changes=(row("a"), row("b")), mark=MARK)
+    assert rows.piggyback(write, MARK, ripe) == write
 
 
 def test_many_rows_wait_for_no_others() -> None:
     rows = UnwrittenRows()
     many = tuple(row(str(number)) for number in range(MANY))
     rows.add(many[1:], now=100)
-    assert rows.ride(StoreWrite(5), MARK, 100) == StoreWrite(5)
+    assert rows.piggyback(StoreWrite(5), MARK, 100) == StoreWrite(5)
     rows.add(many[:1], now=100)
-    assert rows.ride(StoreWrite(5), MARK, 100) == StoreWrite(5, changes=(*many[1:], many[0]), mark=MARK)
+    assert rows.piggyback(StoreWrite(5), MARK, 100) == StoreWrite(5, changes=(*many[1:], many[0]), mark=MARK)
 
 
 def test_entry_without_rows_moves_the_mark() -> None:
     rows = UnwrittenRows()
     rows.add([], now=100)
-    assert rows.ride(StoreWrite(), MARK, 100 + WAIT_NS) == StoreWrite(mark=MARK)
+    assert rows.piggyback(StoreWrite(), MARK, 100 + WAIT_NS) == StoreWrite(mark=MARK)
 
 
 def test_snapshot_replaces_rows_that_wait() -> None:
     rows = UnwrittenRows()
     rows.add([row("a")], now=100)
     rows.drop()
-    assert rows.ride(StoreWrite(5), MARK, 100 + WAIT_NS) == StoreWrite(5)
+    assert rows.piggyback(StoreWrite(5), MARK, 100 + WAIT_NS) == StoreWrite(5)

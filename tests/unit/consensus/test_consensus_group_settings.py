@@ -61,9 +61,9 @@ def test_settings_that_would_lock_the_group_are_not_proposed() -> None:
         (GroupSettings(200 * MS, 30_000 * MS, 60_001 * MS, 10_000), "at most 60s"),
     ):
         assert settings.problem() == ""
-        assert says in settings.imprudence()
-    assert GroupSettings(12 * MS, 50 * MS, 100 * MS, 10_000).imprudence() == ""
-    assert GroupSettings(200 * MS, 30_000 * MS, 60_000 * MS, 10_000).imprudence() == ""
+        assert says in settings.timing_problem()
+    assert GroupSettings(12 * MS, 50 * MS, 100 * MS, 10_000).timing_problem() == ""
+    assert GroupSettings(200 * MS, 30_000 * MS, 60_000 * MS, 10_000).timing_problem() == ""
 
 
 def test_version_grows_and_never_falls() -> None:

@@ -12,8 +12,8 @@ from services.consensus.core.state.group import (
     GroupFacts,
     MemberReplacement,
     ReplacementState,
-    leads_out,
     newest_common_version,
+    removes_leader,
     wanted_changes,
 )
 
@@ -71,10 +71,10 @@ def test_replacement_is_carried_on_from_wherever_it_is(state: ReplacementState, 
 
 
 def test_leader_that_is_to_be_removed_hands_over_first() -> None:
-    assert leads_out(replacement(ReplacementState.REMOVE, old=1), VOTERS[0])
-    assert not leads_out(replacement(ReplacementState.REMOVE, old=2), VOTERS[0])
-    assert not leads_out(replacement(ReplacementState.CATCH_UP, old=1), VOTERS[0])
-    assert not leads_out(None, VOTERS[0])
+    assert removes_leader(replacement(ReplacementState.REMOVE, old=1), VOTERS[0])
+    assert not removes_leader(replacement(ReplacementState.REMOVE, old=2), VOTERS[0])
+    assert not removes_leader(replacement(ReplacementState.CATCH_UP, old=1), VOTERS[0])
+    assert not removes_leader(None, VOTERS[0])
 
 
 @pytest.mark.parametrize(

@@ -68,14 +68,14 @@ class ScriptedStore:
         if self.reconnect_failures:
             raise self.reconnect_failures.popleft()
 
-    def tidy(self, *, idle: bool) -> bool:
+    def maintain(self, *, idle: bool) -> bool:
         self.tidied.put(idle)
         if self.tidy_failures:
             raise self.tidy_failures.popleft()
         self.untidy = max(0, self.untidy - 1)
         return self.untidy > 0
 
-    def relieve(self) -> None:
+    def free_space(self) -> None:
         self.relieved += 1
         if self.relief_failures:
             raise self.relief_failures.popleft()

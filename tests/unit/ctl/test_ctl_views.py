@@ -324,6 +324,7 @@ def group(number: int, role: consensus_pb2.Role.ValueType, **fields: object) -> 
         leader=LEADER,
         commit_index=90,
         applied_index=90,
+        members=[consensus_pb2.Member(kind=consensus_pb2.MEMBER_KIND_VOTER)] * 3,
         quorum_have=2,
         quorum_need=2,
         state_digest="aa",
@@ -351,8 +352,8 @@ def test_status_is_a_line_a_node_then_what_is_wrong() -> None:
     assert (
         text(status_lines(nodes, blocked, NOW))
         == """
-node1  h:1          leads          term 4  lease 900 ms  quorum 2/2  log 90/90  all serving
-node2  h:2          follows node1  term 4  -             quorum 2/2  log 90/90  analysis not serving
+node1  h:1          leads          term 4  lease 900 ms  2 of 3 voters  log 90/90  all serving
+node2  h:2          follows node1  term 4  -             has quorum     log 90/90  analysis not serving
 h:3    unreachable  consensus at h:3: does not respond  discovery unreachable
 DeadMaster p:3306 blocked for 1m00s: POLICY
   policy is observe; set it to act"""
@@ -433,7 +434,7 @@ def test_explanation_of_a_healthy_instance_has_no_alarm() -> None:
     assert text(explain_lines([healthy], [], NOW)).splitlines()[1] == "p:3306: no problem"
 
 
-def test_a_finding_beyond_the_decision_table_has_a_severity_a_cause_and_what_mends_it() -> None:
+def test_a_finding_beyond_the_decision_table_has_a_severity_a_cause_and_what_fixes_it() -> None:
     finding = analysis_pb2.Finding(
         kind=analysis_pb2.FINDING_KIND_REPLICA_BROKEN,
         cluster_alias="orders",
@@ -485,7 +486,7 @@ def test_five_lines_say_that_everything_is_all_right() -> None:
 healthy
 servers     3 servers in 1 cluster, last read 1.00 s ago
 findings    none
-group       node1 leads, 1 node, all serving, quorum 2/2
+group       node1 leads, 1 node, all serving, 2 of 3 voters
 automation  on"""
     )
 
@@ -733,7 +734,7 @@ def test_standing_says_what_holds_and_who_says_so() -> None:
     ]
 
 
-def test_preflight_names_what_mends_and_what_is_not_known() -> None:
+def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
     found = discovery_pb2.PreflightResponse(
         advice=[
             discovery_pb2.Advice(

@@ -39,7 +39,7 @@ def test_places_and_aliases_are_told_from_names() -> None:
     (found,) = topology.instances.values()
     (cluster,) = topology.clusters.values()
     assert (found.data_center, found.region, cluster.alias) == ("east", "", "shop")
-    assert classifiers.at_first(key("other")) == Classification()
+    assert classifiers.by_patterns(key("other")) == Classification()
 
 
 def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
@@ -160,8 +160,8 @@ def test_filters_end_the_way_up_and_down() -> None:
             assert {one.host for one in watched.poller.status().refused} == {"upstream", "tool1", "never"}
             assert "ignore_sources" in watched.poller.status().refused[key("upstream")]
             with pytest.raises(EndpointIgnored):
-                watched.poller.try_out(key("never"))
-            watched.poller.try_out(key("tool1"))  # The way down ends there, but one may ask for it.
+                watched.poller.request_endpoint(key("never"))
+            watched.poller.request_endpoint(key("tool1"))  # The way down ends there, but one may ask for it.
             await watched.poller.probe(key("tool1"), ProbeDepth.FULL)
             assert key("tool1") in watched.topology.instances
 

@@ -72,7 +72,7 @@ def test_replica_that_its_source_sends_nothing_is_refused() -> None:
     merging.apply(result(instance("twin", server_uuid=uuid("p"))))  # It claims to be the primary at another address.
     assert topology.endpoints.known_as(key("twin")) == key("p")
     assert frontier.is_unexpected(instance("idle", "twin")), "or both would keep the primary alive when it is dead"
-    frontier.try_out(key("idle"))
+    frontier.request_endpoint(key("idle"))
     assert not frontier.is_unexpected(instance("idle", "p")), "an operator asked for it"
 
 

@@ -178,7 +178,7 @@ def test_server_that_an_operator_asked_for_is_taken_whatever_others_guess() -> N
     async def work() -> None:
         async with Watched(reporting("p", GUESS)) as watched:
             watched.prober.answers[key("x")] = instance("x", server_uuid=uuid("y"))
-            watched.poller.try_out(key("x"))
+            watched.poller.request_endpoint(key("x"))
             await watched.poller.probe(key("x"), ProbeDepth.FULL)
             assert key("x") in watched.topology.instances
 

@@ -1,4 +1,4 @@
-"""What would break or slow a failover: each rule, on values, with what mends it."""
+"""What would break or slow a failover: each rule, on values, with what fixes it."""
 
 from __future__ import annotations
 
@@ -577,7 +577,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         ),
     ],
 )
-def test_what_is_wrong_is_named_with_what_mends_it(
+def test_what_is_wrong_is_named_with_what_fixes_it(
     flavor: Flavor,
     key: InstanceKey,
     change: Change,

@@ -110,13 +110,13 @@ def test_appliers_with_an_error_are_asked_for_in_a_second_round_trip() -> None:
         (later,) = read(session, ProbeDepth.ROUTINE).channels
         answers.replaced["SHOW REPLICA STATUS"] = [{**replica, "Last_SQL_Errno": "0"}]
         answers.replaced["SELECT CHANNEL_NAME AS channel, WORKER_ID"] = []
-        (mended,) = read(session, ProbeDepth.ROUTINE).channels
+        (fixed,) = read(session, ProbeDepth.ROUTINE).channels
     assert channel.failed_workers == later.failed_workers == (ApplierWorker(3, 1062, "duplicate"),)
-    assert mended.failed_workers == ()
+    assert fixed.failed_workers == ()
     assert len(server.round_trips) <= asked + 4
 
 
-def test_statement_that_is_refused_is_a_gap_with_what_mends_it() -> None:
+def test_statement_that_is_refused_is_a_gap_with_what_fixes_it() -> None:
     answers = Server()
     answers.replaced["SHOW REPLICAS"] = (1227, "you need REPLICATION SLAVE")
     with mysql_stand_in(answers) as server, session_with(server) as session:
@@ -124,11 +124,11 @@ def test_statement_that_is_refused_is_a_gap_with_what_mends_it() -> None:
         (later,) = session.read(ProbeDepth.ROUTINE).gaps
         asked = server.statements.count("SHOW REPLICAS")
         answers.replaced["SHOW REPLICAS"] = []
-        mended = session.read(ProbeDepth.FULL).gaps
+        fixed = session.read(ProbeDepth.FULL).gaps
     assert found == later
     assert (found.what, found.error_number) == ("replicas", 1227)
     assert found.remedy == "GRANT REPLICATION SLAVE ON *.* TO 'user'"
-    assert (asked, mended) == (1, ())  # Not with each probe again, but with each full one.
+    assert (asked, fixed) == (1, ())  # Not with each probe again, but with each full one.
 
 
 def test_grant_that_is_missing_for_the_state_itself_is_named_in_the_failure() -> None:

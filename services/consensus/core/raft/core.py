@@ -280,7 +280,7 @@ class RaftCore:
             case StateDigest(index, digest):
                 member.own_digests.add(index, digest)
                 if leader_state is not None:
-                    leader_state.digest_made()
+                    leader_state.compare_digest()
             case QuarantineChanged(reason):
                 member.distrust(reason)
             case TimingChanged():
@@ -307,10 +307,10 @@ class RaftCore:
                 self._follower.heartbeat_received(message)
             case PreVoteRequest():
                 self._elections.pre_vote_requested(message)
-                self._asked_by(message.sender)
+                self._notify_if_removed(message.sender)
             case VoteRequest():
                 self._elections.vote_requested(message)
-                self._asked_by(message.sender)
+                self._notify_if_removed(message.sender)
             case PreVoteResponse():
                 self._lead_if(self._elections.pre_vote_answered(message))
             case VoteResponse():
@@ -320,9 +320,9 @@ class RaftCore:
             case Removed():
                 self._elections.removed(message)
 
-    def _asked_by(self, sender: int) -> None:
+    def _notify_if_removed(self, sender: int) -> None:
         if self._leader is not None and self._member.role is RaftRole.LEADER:
-            self._leader.asked_by(sender)
+            self._leader.notify_if_removed(sender)
 
     def _receive_answer(self, answer: AppendAck | AppendReject | HeartbeatAck) -> None:
         leader_state = self._leader

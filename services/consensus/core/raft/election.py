@@ -125,7 +125,7 @@ class Elections:
             return VoteRefusal.STALE_TERM
         if not self.log_suffices(request.last_index, request.last_term):
             return VoteRefusal.STALE_LOG
-        return self._own_trouble()
+        return self._local_refusal()
 
     def _judge_vote(self, request: VoteRequest) -> VoteRefusal:
         member = self._member
@@ -138,9 +138,9 @@ class Elections:
             return VoteRefusal.ALREADY_VOTED
         if not self.log_suffices(request.last_index, request.last_term):
             return VoteRefusal.STALE_LOG
-        return self._own_trouble()
+        return self._local_refusal()
 
-    def _own_trouble(self) -> VoteRefusal:
+    def _local_refusal(self) -> VoteRefusal:
         """Return why this member must refuse every candidate (E4)."""
         if self._member.quarantine:
             return VoteRefusal.QUARANTINED

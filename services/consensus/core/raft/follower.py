@@ -88,7 +88,7 @@ class Follower:
         if not self.keeps_suffix(mark):
             self._ack = None
             member.durability.install(mark, member.commit_index)
-            member.begin_behind(snapshot.configuration, snapshot.configuration_index)
+            member.restore_configuration(snapshot.configuration, snapshot.configuration_index)
         member.advance_commit(mark.index)
 
     def keeps_suffix(self, mark: LogMark) -> bool:

@@ -86,7 +86,7 @@ class Leader:
         )
         return judge_change(change, view, force=force)
 
-    def digest_made(self) -> None:
+    def compare_digest(self) -> None:
         """Compare the digest of this member's state with those of the others (A4)."""
         member = self._member
         self._digests.settle(member.configuration.voters, member.quorum_need)
@@ -102,7 +102,7 @@ class Leader:
         member.expect_promise(member.settings.election_min)  # Before the first heartbeat that requests this length.
         self._next_heartbeat = min(self._next_heartbeat, member.now + member.settings.heartbeat)
 
-    def asked_by(self, sender: int) -> None:
+    def notify_if_removed(self, sender: int) -> None:
         """Notify a former member that requests votes of its removal (M7)."""
         member = self._member
         index = member.configurations.newest_index
@@ -127,7 +127,7 @@ class Leader:
     def append_acknowledged(self, ack: AppendAck) -> None:
         """Process an acknowledgement of entries (R5)."""
         peer = self._answering(ack.sender, ack.term)
-        if peer is not None and self._heard(peer, ack.sent_at, ack.promise_ns):
+        if peer is not None and self._record_contact(peer, ack.sent_at, ack.promise_ns):
             if self.replication.acknowledged(ack):
                 self._committed()
             self.transfers.advance()
@@ -135,7 +135,7 @@ class Leader:
     def append_refused(self, refusal: AppendReject) -> None:
         """Process a rejection of entries (R4)."""
         peer = self._answering(refusal.sender, refusal.term)
-        if peer is not None and self._heard(peer, refusal.sent_at, refusal.promise_ns):
+        if peer is not None and self._record_contact(peer, refusal.sent_at, refusal.promise_ns):
             self.replication.refused(refusal)
 
     def heartbeat_answered(self, ack: HeartbeatAck) -> None:
@@ -144,11 +144,11 @@ class Leader:
         if peer is None:
             return
         self.replication.heartbeat_answered(ack)
-        if self._heard(peer, ack.sent_at, ack.promise_ns):
+        if self._record_contact(peer, ack.sent_at, ack.promise_ns):
             self._member.read_results += self._reads.confirmed(self._confirmed_round())
         if ack.digest_index > self._digests.agreed_index:
             self._digests.report(ack.sender, ack.digest_index, ack.digest)
-            self.digest_made()
+            self.compare_digest()
 
     def persisted(self) -> None:
         """Count this member's own disk (R5)."""
@@ -216,7 +216,7 @@ class Leader:
         self._next_heartbeat = member.now + member.settings.heartbeat
         member.forget_longer_promises(member.settings.election_min)
         self._reads.round_begun(self._round)
-        self.transfers.remind()
+        self.transfers.resend_timeout_now()
         for peer in self.replication.former():
             removed = Removed(member.member_id, member.term, member.configurations.newest_index)
             member.send(peer.member_id, removed)
@@ -242,7 +242,7 @@ class Leader:
         """Return the progress of a response's sender; None for another term or an unknown member (E13)."""
         return self.replication.peers.get(sender) if term == self._member.term else None
 
-    def _heard(self, peer: Progress, sent_at: int, promise_ns: int) -> bool:
+    def _record_contact(self, peer: Progress, sent_at: int, promise_ns: int) -> bool:
         """Record contact with a peer; return False when its responses do not count."""
         peer.heard(self._member.now)
         if not peer.trusted:

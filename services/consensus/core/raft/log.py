@@ -134,8 +134,8 @@ class Log:
         """Return the last entry up to `index` whose term is at most `term` (R4), None if it is before the mark."""
         if index < self.mark.index or term < self.mark.term:
             return None
-        found = min(index - self.mark.index, bisect_right(self._entries, term, key=attrgetter("term")))
-        return LogMark(self.mark.index + found, self._entries[found - 1].term) if found else self.mark
+        offset = min(index - self.mark.index, bisect_right(self._entries, term, key=attrgetter("term")))
+        return LogMark(self.mark.index + offset, self._entries[offset - 1].term) if offset else self.mark
 
     def is_covered_by(self, last_index: int, last_term: int) -> bool:
         """Return whether a log that ends there is at least as up-to-date as this one (E4)."""

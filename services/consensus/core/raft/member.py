@@ -213,7 +213,7 @@ class Member:
         if self.configurations.truncated(from_index):
             self._reconfigured()
 
-    def begin_behind(self, configuration: Configuration, index: int) -> None:
+    def restore_configuration(self, configuration: Configuration, index: int) -> None:
         """Use the configuration of a snapshot, which was written at `index`; the log continues after the snapshot."""
         self.configurations = Configurations(configuration, index, ())
         self.own_digests = OwnDigests()  # Computed from the state that is replaced now.

@@ -55,9 +55,9 @@ class Configurations:
 
     def appended(self, entries: Iterable[Entry]) -> bool:
         """Apply the configurations among new entries (A3), and return whether there was one."""
-        found = [(entry.index, _decode(entry)) for entry in entries if entry.kind is EntryKind.CONFIG]
-        self._held += found
-        return bool(found)
+        configurations = [(entry.index, _decode(entry)) for entry in entries if entry.kind is EntryKind.CONFIG]
+        self._held += configurations
+        return bool(configurations)
 
     def truncated(self, from_index: int) -> bool:
         """Use the configuration before a truncated part of the log again; return whether it is a different one (M1)."""

@@ -112,9 +112,9 @@ class Configuration:
 
     def promoted(self, member_id: int, at_index: int) -> Configuration:
         """Return the next configuration, in which a learner votes; `at_index` is the index of this one."""
-        found = self.find(member_id)
-        assert found is not None, "the caller looked it up"
-        return self.with_member(replace(found, kind=MemberKind.VOTER), at_index)
+        member = self.find(member_id)
+        assert member is not None, "the caller looked it up"
+        return self.with_member(replace(member, kind=MemberKind.VOTER), at_index)
 
 
 NO_MEMBERS: Final = Configuration(())

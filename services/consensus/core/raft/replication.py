@@ -188,7 +188,7 @@ class Progress:
         if (self.probe_sent or self._inflight) and sent_at > self.appended_at:
             self.nudge = True
 
-    def nudged(self, now: int) -> None:
+    def position_requested(self, now: int) -> None:
         """Record that the position was requested; responses to earlier heartbeats do not request it again (R4)."""
         self.nudge = False
         self.appended_at = now
@@ -351,7 +351,7 @@ class Replication:
                 if peer.state is ReplicationState.PROBE:
                     break
             if peer.nudge:
-                peer.nudged(self._member.now)
+                peer.position_requested(self._member.now)
                 self._send_append(peer, ())
 
     def _feeds(self, peer: Progress) -> bool:

@@ -121,8 +121,8 @@ def _no_further_loss(status: CoreStatus) -> Iterable[str]:
 
 def _unreached(status: CoreStatus, unreached: Mapping[int, Unreached]) -> Iterable[str]:
     """Name the members that this one cannot reach: without a quorum, they are the missing ones."""
-    for member_id, each in unreached.items():
-        yield f"no connection to {name_of(status.configuration, member_id)}" + (f": {each.why}" if each.why else "")
+    for member_id, peer in unreached.items():
+        yield f"no connection to {name_of(status.configuration, member_id)}" + (f": {peer.why}" if peer.why else "")
 
 
 def _clocks(status: CoreStatus, around: LocalConditions) -> Iterable[str]:

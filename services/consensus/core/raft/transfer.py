@@ -257,7 +257,7 @@ class Transfers:
         if failure is not None:
             self._end(transfer, failure)
 
-    def remind(self) -> None:
+    def resend_timeout_now(self) -> None:
         """Repeat the request to campaign: the first message may be lost."""
         if self._transfer is not None and self._transfer.surrendered:
             self._ask(self._transfer.target)
@@ -287,8 +287,8 @@ class Transfers:
 
     def _fit(self, target: int) -> bool:
         """Return whether a voter could lead at all."""
-        found = next((peer for peer in self._replication.voters if peer.member_id == target), None)
-        return found is not None and found.trusted and found.store_health.usable
+        peer = next((peer for peer in self._replication.voters if peer.member_id == target), None)
+        return peer is not None and peer.trusted and peer.store_health.usable
 
     def _surrender(self, transfer: Transfer) -> None:
         """End the lease of this term for good, and let the target campaign."""

@@ -48,7 +48,7 @@ class AuditLog:
         added = [record for record in command.records if self._insert(record)]
         expired = first_id(now_ms - command.keep_ms)
         deleted = [audit_id for refused in (0, 1) for audit_id in self._trim(refused, expired)]
-        return (*(put(AUDIT, _row_of(record)) for record in added), *(delete(AUDIT, (each,)) for each in deleted))
+        return (*(put(AUDIT, _row_of(record)) for record in added), *(delete(AUDIT, (record,)) for record in deleted))
 
     def before(self, audit_id: str) -> Iterator[AuditRecord]:
         """Yield the records that sort before an id, the newest first; the log must not change meanwhile."""

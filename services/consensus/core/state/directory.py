@@ -52,7 +52,7 @@ class PublishedPrimary(Record, frozen=True):
 
     def to_row(self, *owner: Value) -> Row:
         *before, _, log_index = super().to_row(*owner)
-        former = json.dumps([astuple(each) for each in self.former], separators=(",", ":"))
+        former = json.dumps([astuple(former) for former in self.former], separators=(",", ":"))
         return (*before, former, log_index)
 
     @classmethod
@@ -74,16 +74,16 @@ class PrimaryDirectory:
 
     def find(self, cluster: str) -> PublishedPrimary | None:
         """Return the primary of a cluster by id or exact alias; None if two clusters share the alias."""
-        found = self._primaries.get(cluster)
-        if found is not None:
-            return found
+        primary = self._primaries.get(cluster)
+        if primary is not None:
+            return primary
         named = [primary for primary in self._primaries.values() if primary.alias == cluster]
         return named[0] if len(named) == 1 else None
 
     def find_server(self, endpoint: str) -> PublishedPrimary | None:
         """Return the primary of the cluster whose present or former primary is the server at `host:port`."""
         for primary in self._primaries.values():
-            former = (f"{each.host}:{each.port}" for each in primary.former)
+            former = (f"{former.host}:{former.port}" for former in primary.former)
             if endpoint in (f"{primary.host}:{primary.port}", *former):
                 return primary
         return None

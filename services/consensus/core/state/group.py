@@ -75,7 +75,7 @@ class GroupSettings:
         )
         return next((problem for holds, problem in rules if not holds), "")
 
-    def imprudence(self) -> str:
+    def timing_problem(self) -> str:
         """Return why the timers would be harmful; empty = they are acceptable.
 
         Checked before a change is proposed, not when it is applied, where all releases must decide alike. Without this
@@ -188,8 +188,8 @@ class ReplacementTable:
     """All replacements, at most one of them open."""
 
     def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
-        found = (MemberReplacement.from_row(*row) for row in rows.get(REPLACEMENTS, ()))
-        self._records = {record.replacement_id: record for record in found}
+        replacements = (MemberReplacement.from_row(*row) for row in rows.get(REPLACEMENTS, ()))
+        self._records = {record.replacement_id: record for record in replacements}
 
     def get(self, replacement_id: str) -> MemberReplacement | None:
         return self._records.get(replacement_id)
@@ -328,7 +328,7 @@ def newest_common_version(configuration: Configuration, spoken: Mapping[int, int
     return min((spoken.get(voter, 0) for voter in configuration.voters), default=0)
 
 
-def leads_out(replacement: MemberReplacement | None, leader: RaftMember | None) -> bool:
+def removes_leader(replacement: MemberReplacement | None, leader: RaftMember | None) -> bool:
     """Return whether a replacement is about to remove the leader itself, which must transfer leadership first (M5)."""
     return (
         replacement is not None

@@ -85,8 +85,10 @@ class Journal:
 
     def __init__(self, recoveries: Iterable[RecoveryRecord] = ()) -> None:
         self._recoveries = {recovery.recovery_id: recovery for recovery in recoveries}
-        self._open_ids = {found.cluster_id: found.recovery_id for found in self._recoveries.values() if found.is_open}
-        newest = max((found.newest_index for found in self._recoveries.values()), default=0)
+        self._open_ids = {
+            recovery.cluster_id: recovery.recovery_id for recovery in self._recoveries.values() if recovery.is_open
+        }
+        newest = max((recovery.newest_index for recovery in self._recoveries.values()), default=0)
         self._changes: ChangeIndex[str] = ChangeIndex(known_from=newest)
 
     def get(self, recovery_id: str) -> RecoveryRecord | None:
@@ -113,7 +115,7 @@ class Journal:
 
         A hold ends with the outcome of its step, with the next intent of the step, or with the recovery.
         """
-        found = (
+        holds = (
             Hold(
                 recovery.recovery_id,
                 step.number,
@@ -127,19 +129,23 @@ class Journal:
             for step in recovery.steps
             if step.phase is Phase.INTENT and step.hold_ms is not None
         )
-        return tuple(sorted(found, key=lambda hold: (hold.log_index, hold.step)))
+        return tuple(sorted(holds, key=lambda hold: (hold.log_index, hold.step)))
 
     def rows(self) -> dict[str, Sequence[Row]]:
         """Return the rows of recoveries, steps, stops and acknowledgements."""
         recoveries = tuple(self._recoveries.values())
         steps = [(recovery.recovery_id, step) for recovery in recoveries for step in recovery.steps]
         stops = [(recovery.recovery_id, stop) for recovery in recoveries for stop in recovery.stops]
-        noted = [(each.recovery_id, each.acknowledgement) for each in recoveries if each.acknowledgement is not None]
+        noted = [
+            (recovery.recovery_id, recovery.acknowledgement)
+            for recovery in recoveries
+            if recovery.acknowledgement is not None
+        ]
         return {
             RECOVERIES: RowsOf(recoveries, lambda recovery: recovery.to_row()),
-            STEPS: RowsOf(steps, lambda each: each[1].to_row(each[0])),
-            STOPS: RowsOf(stops, lambda each: each[1].to_row(each[0])),
-            ACKNOWLEDGEMENTS: RowsOf(noted, lambda each: each[1].to_row(each[0])),
+            STEPS: RowsOf(steps, lambda entry: entry[1].to_row(entry[0])),
+            STOPS: RowsOf(stops, lambda entry: entry[1].to_row(entry[0])),
+            ACKNOWLEDGEMENTS: RowsOf(noted, lambda entry: entry[1].to_row(entry[0])),
         }
 
     def register(
@@ -172,65 +178,65 @@ class Journal:
 
     def adopt(self, index: int, command: AdoptRecovery) -> Written:
         """Take over an open recovery with a newer token (F10)."""
-        found = self._open(command.recovery_id)
-        if isinstance(found, DomainError):
-            return (), found
-        if found.fencing_token == command.fencing_token:
-            return (), found
-        if command.fencing_token < found.fencing_token:
-            return (), StaleFencingToken(found.fencing_token, command.fencing_token)
-        adopted = replace(found, fencing_token=command.fencing_token, log_index=index)
+        recovery = self._open(command.recovery_id)
+        if isinstance(recovery, DomainError):
+            return (), recovery
+        if recovery.fencing_token == command.fencing_token:
+            return (), recovery
+        if command.fencing_token < recovery.fencing_token:
+            return (), StaleFencingToken(recovery.fencing_token, command.fencing_token)
+        adopted = replace(recovery, fencing_token=command.fencing_token, log_index=index)
         return self._put(adopted), adopted
 
     def record_steps(self, index: int, now_ms: int, command: RecordSteps) -> StepsWritten:
         """Write steps, all or none, and return the log index that wrote the first one."""
-        found = self._writable(command.recovery_id, command.fencing_token)
-        if isinstance(found, DomainError):
-            return (), found
+        recovery = self._writable(command.recovery_id, command.fencing_token)
+        if isinstance(recovery, DomainError):
+            return (), recovery
         held = self._held(command.recovery_id, command.fencing_token, command.steps)
         if held is not None:
             return (), held
         new: list[StepRecord] = []
         for write in command.steps:
-            step = _next_step(found, index, now_ms, write)
+            step = _next_step(recovery, index, now_ms, write)
             if isinstance(step, DomainError):
                 return (), step
             if step.log_index == index:
                 new.append(step)
         if not new:
-            first = found.step(command.steps[0].number)
+            first = recovery.step(command.steps[0].number)
             return (), index if first is None else first.log_index
-        return self._put_steps(found, new, data=command.recovery_data or found.data, log_index=index), index
+        return self._put_steps(recovery, new, data=command.recovery_data or recovery.data, log_index=index), index
 
     def close(self, index: int, now_ms: int, command: CloseRecovery) -> Written:
         """Close a recovery; no effect if it was closed with the same token and outcome."""
         known = self._recoveries.get(command.recovery_id)
-        if known is not None and not known.is_open and _closed_alike(known, command):
+        if known is not None and not known.is_open and _is_repeated_close(known, command):
             return (), known
-        found = self._writable(command.recovery_id, command.fencing_token)
-        if isinstance(found, DomainError):
-            return (), found
+        recovery = self._writable(command.recovery_id, command.fencing_token)
+        if isinstance(recovery, DomainError):
+            return (), recovery
         closed = replace(
-            found, is_open=False, successful=command.successful, close_ms=now_ms, data=command.data, log_index=index
+            recovery, is_open=False, successful=command.successful, close_ms=now_ms, data=command.data, log_index=index
         )
         return self._put(closed), closed
 
     def note_stop(self, index: int, command: NoteStop) -> Written:
         """Record a stop; a repeated report does not change the first one (F8)."""
-        found = self._recoveries.get(command.recovery_id)
-        if found is None:
+        recovery = self._recoveries.get(command.recovery_id)
+        if recovery is None:
             return (), RecoveryUnknown(command.recovery_id)
-        if command.fencing_token > found.fencing_token:
+        if command.fencing_token > recovery.fencing_token:
             return (), InvalidField("stop.fencing_token", "is newer than the fencing token of this recovery")
-        if any((stop.fencing_token, stop.step) == (command.fencing_token, command.step) for stop in found.stops):
-            return (), found
-        if len(found.stops) >= MAX_STOPS:
-            return (), TooManyStops(found.recovery_id, MAX_STOPS)
+        if any((stop.fencing_token, stop.step) == (command.fencing_token, command.step) for stop in recovery.stops):
+            return (), recovery
+        if len(recovery.stops) >= MAX_STOPS:
+            return (), TooManyStops(recovery.recovery_id, MAX_STOPS)
         stop = StopRecord(
             command.fencing_token, command.step, command.statement, command.outcome_known, command.stop_ms, index
         )
-        noted = replace(found, stops=(*found.stops, stop), log_index=index)
-        return (*self._put(noted), put(STOPS, stop.to_row(found.recovery_id))), noted
+        noted = replace(recovery, stops=(*recovery.stops, stop), log_index=index)
+        return (*self._put(noted), put(STOPS, stop.to_row(recovery.recovery_id))), noted
 
     def acknowledge(self, index: int, now_ms: int, command: AcknowledgeRecoveries) -> Acknowledged:
         """Acknowledge recoveries; return how many were not acknowledged before."""
@@ -238,38 +244,42 @@ class Journal:
             return (), RecoveryUnknown(command.recovery_id)
         acknowledgement = Acknowledgement(command.owner, command.comment, index, now_ms)
         # Sorted, because the order in memory differs after a restart, and digests depend on the order of changes (A4).
-        found = [each for each in self.all() if each.acknowledgement is None and _meant(each, command)]
-        for recovery in found:
+        recoveries = [
+            recovery for recovery in self.all() if recovery.acknowledgement is None and _is_selected(recovery, command)
+        ]
+        for recovery in recoveries:
             self._recoveries[recovery.recovery_id] = replace(recovery, acknowledgement=acknowledgement)
             self._changes.note(recovery.recovery_id, index)
-        rows = (put(ACKNOWLEDGEMENTS, acknowledgement.to_row(each.recovery_id)) for each in found)
-        return tuple(rows), len(found)
+        rows = (put(ACKNOWLEDGEMENTS, acknowledgement.to_row(recovery.recovery_id)) for recovery in recoveries)
+        return tuple(rows), len(recoveries)
 
     def note_successor(self, index: int, recovery_id: str, successor: str) -> tuple[Change, ...]:
         """Record the new primary that a recovery published; anti-flapping checks it when that instance fails next."""
-        found = self._recoveries.get(recovery_id)
-        if found is None or found.successor == successor:
+        recovery = self._recoveries.get(recovery_id)
+        if recovery is None or recovery.successor == successor:
             return ()
-        return self._put(replace(found, successor=successor, log_index=index))
+        return self._put(replace(recovery, successor=successor, log_index=index))
 
     def _open(self, recovery_id: str) -> RecoveryRecord | DomainError:
-        found = self._recoveries.get(recovery_id)
-        if found is None:
+        recovery = self._recoveries.get(recovery_id)
+        if recovery is None:
             return RecoveryUnknown(recovery_id)
-        return found if found.is_open else RecoveryClosed(recovery_id)
+        return recovery if recovery.is_open else RecoveryClosed(recovery_id)
 
     def _writable(self, recovery_id: str, fencing_token: int) -> RecoveryRecord | DomainError:
-        found = self._open(recovery_id)
-        if isinstance(found, RecoveryRecord) and found.fencing_token != fencing_token:
-            return StaleFencingToken(found.fencing_token, fencing_token)
-        return found
+        recovery = self._open(recovery_id)
+        if isinstance(recovery, RecoveryRecord) and recovery.fencing_token != fencing_token:
+            return StaleFencingToken(recovery.fencing_token, fencing_token)
+        return recovery
 
     def _blocked(self, now_ms: int, command: RegisterRecovery) -> DomainError | None:
         holder = self.open_of(command.cluster_id)
         if holder is not None:
             return RecoveryOpen(holder.recovery_id, holder.cluster_id, holder.fencing_token)
         blocking = max(
-            self._recent(now_ms, command), default=None, key=lambda each: (each.close_ms or 0, each.recovery_id)
+            self._recent(now_ms, command),
+            default=None,
+            key=lambda recovery: (recovery.close_ms or 0, recovery.recovery_id),
         )
         if blocking is None:
             return None
@@ -329,7 +339,7 @@ def _age(recovery: RecoveryRecord) -> tuple[int, str]:
     return recovery.register_ms, recovery.recovery_id
 
 
-def _meant(recovery: RecoveryRecord, command: AcknowledgeRecoveries) -> bool:
+def _is_selected(recovery: RecoveryRecord, command: AcknowledgeRecoveries) -> bool:
     return (
         command.recovery_id in ("", recovery.recovery_id)
         and command.cluster_id in ("", recovery.cluster_id)
@@ -345,24 +355,24 @@ def _registered_again(known: RecoveryRecord, command: RegisterRecovery) -> Recov
     return known
 
 
-def _closed_alike(known: RecoveryRecord, command: CloseRecovery) -> bool:
+def _is_repeated_close(known: RecoveryRecord, command: CloseRecovery) -> bool:
     same_writer = known.fencing_token == command.fencing_token
     return same_writer and known.data == command.data and known.successful == command.successful
 
 
-def _next_step(found: RecoveryRecord, index: int, now_ms: int, write: StepWrite) -> StepRecord | StepEnded:
+def _next_step(recovery: RecoveryRecord, index: int, now_ms: int, write: StepWrite) -> StepRecord | StepEnded:
     """Return the step after a write; a repeated write returns the step unchanged."""
-    before = found.step(write.number)
-    written = _first_step(found.fencing_token, index, now_ms, write)
+    before = recovery.step(write.number)
+    written = _first_step(recovery.fencing_token, index, now_ms, write)
     if before is None:
         return written
-    if before.fencing_token == found.fencing_token:
+    if before.fencing_token == recovery.fencing_token:
         if (before.phase, before.data) == (written.phase, written.data):
             return before
         # A step whose outcome is unknown may start again: its statements are idempotent (F10).
         again = before.phase is Phase.UNKNOWN and written.phase is Phase.INTENT
         if before.phase is not Phase.INTENT and not again:
-            return StepEnded(found.recovery_id, write.number)
+            return StepEnded(recovery.recovery_id, write.number)
     if written.phase is Phase.INTENT:
         return written  # After an adoption, a step may start again (F10).
     instance = written.instance or before.instance

@@ -142,7 +142,7 @@ def _too_long(downtime: Item, _: Mapping[str, Item]) -> DomainError | None:
 
 def _alias_taken(name: Item, names: Mapping[str, Item]) -> DomainError | None:
     alias = name.value.alias
-    holder = next((each.key for each in names.values() if each.value.alias == alias and each.key != name.key), None)
+    holder = next((other.key for other in names.values() if other.value.alias == alias and other.key != name.key), None)
     return None if holder is None else AliasTaken(alias, holder)
 
 
@@ -151,11 +151,11 @@ def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | 
     if problem := _problem(policy.value):
         return Contradiction(problem[0], f"{problem[1]} ({policy.key})")
     fleet = policy if policy.key == FLEET else policies.get(FLEET)
-    for each in policies.values() if policy is fleet else (policy,):
-        if each.key != FLEET and (
-            problem_text := _fence_problem(each.value, pb.Policy() if fleet is None else fleet.value)
+    for affected in policies.values() if policy is fleet else (policy,):
+        if affected.key != FLEET and (
+            problem_text := _fence_problem(affected.value, pb.Policy() if fleet is None else fleet.value)
         ):
-            return Contradiction("fence_required", f"{problem_text} ({each.key})")
+            return Contradiction("fence_required", f"{problem_text} ({affected.key})")
     return None
 
 
@@ -243,7 +243,7 @@ class Registry:
 
     def rows(self) -> dict[str, Sequence[Row]]:
         """Return the rows of both tables."""
-        items = (item for each in self._items.values() for item in each.values())
+        items = (item for of_kind in self._items.values() for item in of_kind.values())
         revisions: Sequence[Row] = ((POLICY, self.policy_revision),) if self.policy_revision else ()
         return {ITEMS: RowsOf(tuple(items), msgspec.structs.astuple), REVISIONS: revisions}
 
@@ -282,9 +282,9 @@ class Registry:
         if switch is not None and switch.value.value == "off":
             return RecoveriesDisabled(switch.owner, switch.reason)
         for scope in (instance_key(command.failed_instance), cluster_key(command.cluster_id)):
-            found = self.get("downtime", scope)
-            if found is not None and found.end_ms is not None and found.active_at(now_ms):
-                return Downtimed(scope, found.owner, found.reason, found.end_ms)
+            downtime = self.get("downtime", scope)
+            if downtime is not None and downtime.end_ms is not None and downtime.active_at(now_ms):
+                return Downtimed(scope, downtime.owner, downtime.reason, downtime.end_ms)
         return None
 
     def _put(self, index: int, now_ms: int, command: PutItem) -> Outcome:

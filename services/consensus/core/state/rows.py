@@ -178,4 +178,4 @@ class ChangeIndex(Generic[KeyT]):
         """Return the keys that changed after an index, in order; None = some of them are not remembered."""
         if index < self._known_from:
             return None
-        return [key for key, _ in takewhile(lambda each: each[1] > index, reversed(self._indexes.items()))][::-1]
+        return [key for key, _ in takewhile(lambda entry: entry[1] > index, reversed(self._indexes.items()))][::-1]

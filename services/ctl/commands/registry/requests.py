@@ -149,8 +149,8 @@ async def _resolve_cluster(suite: Suite, text: str) -> str:
     except ValueError:
         pass
     if names_instance(text):
-        found = discovery_pb2.GetInstanceRequest(endpoint=parse_endpoint(text))
-        return (await suite.first(DISCOVERY.call(lambda stub: stub.GetInstance, found))).instance.cluster_id
+        lookup = discovery_pb2.GetInstanceRequest(endpoint=parse_endpoint(text))
+        return (await suite.first(DISCOVERY.call(lambda stub: stub.GetInstance, lookup))).instance.cluster_id
     by_alias = pb.ListClusterNamesRequest(alias=text)
     named = await suite.first(REGISTRY.call(lambda stub: stub.ListClusterNames, by_alias))
     if named.cluster_names:

@@ -30,8 +30,8 @@ def _gtid_mode(subject: Subject) -> Verdict:
         return None
     if subject.server.variables is None:
         return subject.unread(VARIABLES)
-    found = subject.variable("gtid_mode")
-    mode = found[1].upper() if found else "OFF"
+    variable = subject.variable("gtid_mode")
+    mode = variable[1].upper() if variable else "OFF"
     if mode == "ON":
         return None
     steps = _GTID_STEPS[_GTID_STEPS.index(mode) + 1 :] if mode in _GTID_STEPS else ()
@@ -50,15 +50,15 @@ def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Ve
     def judge(subject: Subject) -> Verdict:
         if subject.server.variables is None:
             return subject.unread(VARIABLES)
-        found = subject.variable("binlog_expire_logs_seconds", "expire_logs_days")
-        if found is None or not found[1].isdigit():
+        variable = subject.variable("binlog_expire_logs_seconds", "expire_logs_days")
+        if variable is None or not variable[1].isdigit():
             return None
-        name, value = found
+        name, value = variable
         in_days = name == "expire_logs_days"
         if fine(int(value) * (_DAY_S if in_days else 1)):
             return None
-        mended = set_variable(subject.dialect, name, "7" if in_days else str(7 * _DAY_S))
-        return Fault(f"{name} = {value}: {words}", *mended)
+        fix = set_variable(subject.dialect, name, "7" if in_days else str(7 * _DAY_S))
+        return Fault(f"{name} = {value}: {words}", *fix)
 
     return judge
 
@@ -132,7 +132,7 @@ _SHORTEST: Final = timedelta(seconds=1)
 
 
 def _in_use(subject: Subject) -> bool:
-    states = (each.instance.semi_sync for each in subject.cluster.servers)
+    states = (server.instance.semi_sync for server in subject.cluster.servers)
     return any(state.source_enabled or state.replica_enabled for state in states)
 
 
@@ -156,8 +156,8 @@ def _unused(subject: Subject) -> Verdict:
 def _name(subject: Subject, part: str) -> str:
     """Return the full name of a variable on this server: `source_timeout` may be `rpl_semi_sync_master_timeout`."""
     old = part.replace("source", "master").replace("replica", "slave")
-    found = subject.variable(f"rpl_semi_sync_{part}", f"rpl_semi_sync_{old}")
-    return found[0] if found is not None else f"rpl_semi_sync_{part}"
+    variable = subject.variable(f"rpl_semi_sync_{part}", f"rpl_semi_sync_{old}")
+    return variable[0] if variable is not None else f"rpl_semi_sync_{part}"
 
 
 def _plugins(subject: Subject) -> Verdict:
@@ -169,8 +169,8 @@ def _plugins(subject: Subject) -> Verdict:
         return None
     names = [subject.dialect.semi_sync_words[number] for number in missing]
     installs = (f"INSTALL PLUGIN rpl_semi_sync_{name} SONAME 'semisync_{name}.so'" for name in names)
-    told = " and of the ".join(sides[number] for number in missing)
-    return Fault(f"not installed: the side of the {told}", unlocked(subject, *installs))
+    missing_sides = " and of the ".join(sides[number] for number in missing)
+    return Fault(f"not installed: the side of the {missing_sides}", unlocked(subject, *installs))
 
 
 def _enough_replicas(subject: Subject) -> Verdict:
@@ -180,18 +180,16 @@ def _enough_replicas(subject: Subject) -> Verdict:
         return None
     if wanted is None:
         return Undecided("the number of acknowledgements that commits wait for was not read")
-    able = [each for each in subject.replicas if each.semi_sync.replica_enabled]
-    mended: tuple[tuple[str, ...], str] = ((), "enable it on another replica, or add one")
+    able = [replica for replica in subject.replicas if replica.semi_sync.replica_enabled]
+    fix: tuple[tuple[str, ...], str] = ((), "enable it on another replica, or add one")
     enough = max(len(able) - 1, 1)  # One of them is promoted in a failover.
     if not subject.dialect.mariadb and wanted > enough:
-        mended = set_variable(subject.dialect, _name(subject, "source_wait_for_replica_count"), str(enough))
+        fix = set_variable(subject.dialect, _name(subject, "source_wait_for_replica_count"), str(enough))
     if len(able) < wanted:
         problem = f"commits wait for {wanted} replicas, and {len(able)} acknowledge"
-        return Fault(problem, *mended, severity=PreflightSeverity.CRITICAL)
+        return Fault(problem, *fix, severity=PreflightSeverity.CRITICAL)
     if len(able) == wanted:
-        return Fault(
-            f"commits wait for {wanted} replicas, {len(able)} acknowledge, and one of them is promoted", *mended
-        )
+        return Fault(f"commits wait for {wanted} replicas, {len(able)} acknowledge, and one of them is promoted", *fix)
     return None
 
 
@@ -286,7 +284,9 @@ def _members(subject: Subject) -> Verdict:
     if group is None or not subject.is_primary:
         return None
     absent = [
-        f"{each.key} is {each.state.value}" for each in group.members if each.state is not GroupMemberState.ONLINE
+        f"{member.key} is {member.state.value}"
+        for member in group.members
+        if member.state is not GroupMemberState.ONLINE
     ]
     online = len(group.members) - len(absent)
     if online >= _SPARE and not absent:

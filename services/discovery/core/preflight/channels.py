@@ -40,8 +40,8 @@ def _each_channel(in_words: InWords, unread: InWords) -> Callable[[Subject], Ver
         channels = subject.channels
         wrong = [(channel, words) for channel in channels if (words := in_words(channel))]
         if wrong:
-            mended = [text for channel, _ in wrong for text in _with_timers(subject, channel)]
-            return Fault("; ".join(f"{_named(channel)}{words}" for channel, words in wrong), tuple(mended))
+            fix = [text for channel, _ in wrong for text in _with_timers(subject, channel)]
+            return Fault("; ".join(f"{_named(channel)}{words}" for channel, words in wrong), tuple(fix))
         missing = [words for channel in channels if (words := unread(channel))]
         return Undecided(subject.gap("connections") or "; ".join(missing)) if missing else None
 
@@ -89,11 +89,11 @@ def _net_timeout_and_heartbeat(subject: Subject) -> Verdict:
         return None
     if subject.server.variables is None:
         return subject.unread(VARIABLES)
-    found = subject.variable("replica_net_timeout", "slave_net_timeout")
-    if found is None or not found[1].isdigit():
+    variable = subject.variable("replica_net_timeout", "slave_net_timeout")
+    if variable is None or not variable[1].isdigit():
         return None
-    name, value = found
-    periods = [each.heartbeat_period for each in subject.channels if each.heartbeat_period is not None]
+    name, value = variable
+    periods = [channel.heartbeat_period for channel in subject.channels if channel.heartbeat_period is not None]
     if all(period < timedelta(seconds=int(value)) for period in periods):
         return None
     statements, remedy = set_variable(subject.dialect, name, "10")
@@ -121,7 +121,7 @@ def _positioning(subject: Subject) -> Verdict:
 
 
 def _filters(subject: Subject) -> Verdict:
-    unread = [each for each in subject.channels if each.settings is None or each.settings.filters is None]
+    unread = [channel for channel in subject.channels if channel.settings is None or channel.settings.filters is None]
     for channel in subject.channels:
         filters = channel.settings.filters if channel.settings is not None else None
         if filters is not None and filters != ReplicationFilters():
@@ -157,8 +157,8 @@ def _left_over(subject: Subject) -> Verdict:
     if not left:
         return None
     drops = (subject.dialect.stop_replica, subject.dialect.reset_replica_all)
-    words = "; ".join(f"{_named(each)}it is the primary, and has a channel to {each.source}" for each in left)
-    return Fault(words, tuple(str(drop(each.name)) for each in left for drop in drops))
+    words = "; ".join(f"{_named(channel)}it is the primary, and has a channel to {channel.source}" for channel in left)
+    return Fault(words, tuple(str(drop(channel.name)) for channel in left for drop in drops))
 
 
 def _lag(subject: Subject) -> Verdict:
@@ -173,10 +173,10 @@ def _lag(subject: Subject) -> Verdict:
 
 
 def _delay(subject: Subject) -> Verdict:
-    delays = [each for each in subject.channels if each.sql_delay]
+    delays = [channel for channel in subject.channels if channel.sql_delay]
     if not delays:
         return None
-    words = "; ".join(f"{_named(each)}its delay is {each.sql_delay.total_seconds():g} s" for each in delays)
+    words = "; ".join(f"{_named(channel)}its delay is {channel.sql_delay.total_seconds():g} s" for channel in delays)
     return Fault(words, remedy="if this is intended, set the promotion rule must_not")
 
 
@@ -253,8 +253,8 @@ _WORKERS: Final = ("replica_parallel_workers", "slave_parallel_workers", "slave_
 
 
 def _applies_in_parallel(subject: Subject) -> bool:
-    found = subject.variable(*_WORKERS)
-    workers = int(found[1]) if found is not None and found[1].isdigit() else None
+    variable = subject.variable(*_WORKERS)
+    workers = int(variable[1]) if variable is not None and variable[1].isdigit() else None
     return subject.is_replica and (subject.server.variables is None or workers is None or workers > 1)
 
 

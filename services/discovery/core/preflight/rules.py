@@ -38,8 +38,8 @@ def report(cluster: ClusterReading, rules: Sequence[PreflightRule] = RULES) -> R
     advice: list[Advice] = []
     undecided: list[UndecidedCheck] = []
     for server in cluster.servers:
-        for said in _judged(server, cluster, rules):
-            (advice if isinstance(said, Advice) else undecided).append(said)  # type: ignore[arg-type]
+        for verdict in _judged(server, cluster, rules):
+            (advice if isinstance(verdict, Advice) else undecided).append(verdict)  # type: ignore[arg-type]
     return Report(
         tuple(sorted(advice, key=_worst_first)),
         tuple(sorted(undecided, key=_worst_first)),
@@ -53,19 +53,19 @@ def _judged(
     server: PreflightReading, cluster: ClusterReading, rules: Sequence[PreflightRule]
 ) -> list[Advice | UndecidedCheck]:
     subject = Subject.of(server, cluster)
-    said: list[Advice | UndecidedCheck] = []
+    verdicts: list[Advice | UndecidedCheck] = []
     for rule in rules:
         match rule.judge(subject):
             case Fault() as fault:
                 severity = rule.severity if fault.severity is None else fault.severity
                 text = (fault.problem, rule.reason, fault.statements, fault.remedy)
-                said.append(Advice(severity, server.key, rule.name, *text))
+                verdicts.append(Advice(severity, server.key, rule.name, *text))
             case Undecided(why=why):
-                said.append(UndecidedCheck(rule.severity, server.key, rule.name, why))
+                verdicts.append(UndecidedCheck(rule.severity, server.key, rule.name, why))
             case None:
                 pass
-    return said
+    return verdicts
 
 
-def _worst_first(said: Advice | UndecidedCheck) -> tuple[int, tuple[str, int]]:
-    return -said.severity, said.instance.place
+def _worst_first(verdict: Advice | UndecidedCheck) -> tuple[int, tuple[str, int]]:
+    return -verdict.severity, verdict.instance.place
