@@ -396,7 +396,7 @@ class RecoveryRunner:
             self._machine.observe(readings, self._newest.snapshot(), self._now())
 
     async def _unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
-        """Return the result of a hook that the workflow waits for, or that a cancellation ended it."""
+        """Return the result of a hook that the procedure waits for, or that a cancellation ended it."""
         hook = asyncio.ensure_future(call)
         self._hooks.add(hook)
         try:

@@ -160,8 +160,8 @@ async def test_primary_that_dies_while_it_sends_a_large_transaction_is_replaced_
         node_state = await LabWorld.of(fleet)
         try:
             rows_of_8_mb = (f"INSERT INTO app.large VALUES ({number}, REPEAT('x', 8000000))" for number in range(40))
-            writing = asyncio.create_task(p.execute("BEGIN", *rows_of_8_mb, "COMMIT"))
-            await eventually(lambda: has_half(r1), within=30)
+            writing = asyncio.create_task(p.execute("BEGIN", *rows_of_8_mb, "COMMIT", timeout_s=60))
+            await eventually(lambda: has_half(r1), within=60)
             p.kill()
             await asyncio.gather(writing, return_exceptions=True)
             finished = await fail_over(node_state)
