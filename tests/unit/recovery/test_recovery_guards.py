@@ -71,6 +71,7 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
     "dead primary, last seen read-only": (primary(read_only=True), {}, Waiver.FAILED_PRIMARY),
     "fence required": (primary(), FENCE_REQUIRED, FORBIDS),
     "fenced by a hook": (primary(), {**FENCE_REQUIRED, "fence": StepResult(1, StepState.DONE)}, NO_WRITER),
+    "primary is read-only": (primary(reading=READ, read_only=True), {}, NO_WRITER),
     "primary is back": (primary(reading=READ), {}, FORBIDS),
     "primary refuses the fence": (primary(), REFUSED, FORBIDS),
     "forced": (primary(), {**REFUSED, **FORCED}, Waiver.OVERRIDE),
@@ -110,7 +111,11 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
 def test_single_writer(server: Instance, facts: dict[str, Any], expected: object) -> None:
     writers = [writer for writer in possible_writers(situation(server, **facts), A) if writer.instance == server.key]
     assert [writer.waiver for writer in writers] == ([] if expected is NO_WRITER else [expected])
-    assert (str(server.key) in why_second_writer(writers)) == bool(why_second_writer(writers)) == (expected is FORBIDS)
+    assert (
+        (f"could accept writes: {server.key}" in why_second_writer(writers))
+        == bool(why_second_writer(writers))
+        == (expected is FORBIDS)
+    )
 
 
 @pytest.mark.parametrize(
@@ -226,7 +231,7 @@ WAITS: dict[str, tuple[list[Instance], bool]] = {
     "was stopped": ([SILENT], False),
     "dead for long": ([replica("b", io_state=ThreadState.ON, reading=LONG_AGO)], False),
     "never read": ([replica("b", 0, io_state=ThreadState.ON, reading=Reading())], False),
-    "other flavor": ([silent(mariadb_replica("b", 110))], False),
+    "position unknown": ([silent(replica("b", flavor=None))], False),
     "primary never read": ([AHEAD, primary(reading=Reading())], False),
     "waited enough": ([AHEAD, primary(reading=LONG_AGO)], False),
     "uptime unknown": ([AHEAD, replica("a", uptime=None)], True),

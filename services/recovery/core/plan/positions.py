@@ -56,6 +56,11 @@ def missing(of: GtidSet, in_set: GtidSet) -> GtidSet:
     return one.subtract(other)
 
 
+def without(transactions: GtidSet, known: GtidSet | None) -> GtidSet:
+    """Return the transactions that are not known to be in another set: all, if it is unknown or of another flavor."""
+    return missing(transactions, known) if known is not None and type(known) is type(transactions) else transactions
+
+
 def empty_set(flavor: Flavor) -> GtidSet:
     return parse_gtid_set(flavor, "")
 

@@ -27,7 +27,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, Landmark, Recovery,
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState, numbered
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import decide
-from services.recovery.core.plan.positions import by_position, drained, executed, missing, received, union
+from services.recovery.core.plan.positions import by_position, drained, executed, missing, received, union, without
 from services.recovery.core.plan.situation import Situation, instance_of, unreadable
 from services.recovery.core.plan.steps import time_until_writes
 from services.recovery.core.procedures.machine import NO_SIDE_EFFECTS, RecoveryMachine, SideEffects
@@ -152,9 +152,8 @@ def _at_one_moment(situation: Situation, *, crashes: bool) -> Iterator[Instance]
     # What no replica had received when it was read was not acknowledged by one, or has arrived since.
     in_flight = has
     for member in situation.cluster:
-        has_received = received(member, primary.key)
-        if primary.key in member.sources and has_received is not None and type(has_received) is type(has):
-            in_flight = missing(in_flight, has_received)
+        if primary.key in member.sources:
+            in_flight = without(in_flight, received(member, primary.key))
         elif member.sources and member.key != primary.key:  # It cannot be ahead of its source.
             channels = tuple(replace(channel, received_gtid_set="") for channel in member.channels)
             yield replace(member, executed_gtid_set="", channels=channels)

@@ -6,9 +6,9 @@ that policy has allowed. See `docs/safety.md#no-avoidable-loss`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.plan import Loss
@@ -22,6 +22,7 @@ from services.recovery.core.plan.positions import (
     received_position,
     salvage,
     unapplied,
+    without,
 )
 from services.recovery.core.plan.situation import Situation, read_from
 from services.recovery.core.statements import NOT_YET_KNOWN
@@ -54,41 +55,40 @@ def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidS
     Errant transactions do not count: they never were on the primary, and stay where they are.
     """
     cluster, primary = situation.cluster, situation.primary
-    others = [member for member in cluster if member.key != primary.key]
     lacking = {
-        member.key: _lacking(target, member, primary, others)
+        member.key: _lacking(target, member, primary, cluster)
         for member in cluster
         if member.key != target.key and member.reading.last_check_valid
     }
     return {holder: transactions for holder, transactions in lacking.items() if transactions}
 
 
-def _lacking(target: Instance, holder: Instance, primary: Instance, others: list[Instance]) -> GtidSet | None:
+def _lacking(target: Instance, holder: Instance, primary: Instance, cluster: Sequence[Instance]) -> GtidSet | None:
     has, everything = executed(target), received(holder, read_from(holder, primary.key))
     if isinstance(has, MariadbGtidSet) and isinstance(everything, MariadbGtidSet):
-        return _lacking_on_mariadb(target, holder, primary, others)
+        return _lacking_on_mariadb(target, holder, primary, cluster)
     if not isinstance(has, MysqlGtidSet) or not isinstance(everything, MysqlGtidSet):
         return None
     lacking = everything.subtract(has)
-    if not lacking or holder.key == primary.key:
-        return lacking
     # Discovery reports the transactions that a primary lost in a crash as errant, so their UUID decides.
     certain = lacking.only_uuids(filter(None, [primary.server_uuid]))
     is_replica = primary.key in holder.sources
     history = (
-        held(holder, primary, (other.server_uuid for other in others)).replicated if is_replica else executed(primary)
+        held(holder, primary, (member.server_uuid for member in cluster)).replicated
+        if is_replica
+        else executed(primary)
     )
     return certain.union(lacking.intersect(history)) if isinstance(history, MysqlGtidSet) else certain
 
 
-def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, others: list[Instance]) -> GtidSet:
+def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, cluster: Sequence[Instance]) -> GtidSet:
     """Compare by domain and writer: a server that writes on its own reaches the same sequence numbers."""
     state = target.mariadb_gtid_state
     logged = f"{state.binlog_state},{state.replica_position}" if state else ""
     has = newest_by_server(f"{logged},{target.executed_gtid_set}")
     relayed = ",".join(channel.received_gtid_set for channel in holder.channels)
     replicated = holder.key == primary.key or holder.sources == (primary.key,)
-    errant_writers = {other.server_id for other in others}
+    errant_writers = {member.server_id for member in cluster}
     lacking = []
     for (domain, writer), last in newest_by_server(f"{holder.executed_gtid_set},{relayed}").items():
         # A server that was made from a backup knows only the newest writer of a domain.
@@ -112,7 +112,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
     holders = [
         str(replica.key)
         for replica in situation.snapshot.direct_replicas(situation.failed)
-        if not replica.reading.last_check_valid and _may_have_more(replica, candidate, situation.primary)
+        if not replica.reading.last_check_valid and _may_have_more(replica, candidate, situation.failed, failure_time)
     ]
     if not holders or situation.now >= until:
         return ""
@@ -122,13 +122,12 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
     )
 
 
-def _may_have_more(replica: Instance, candidate: Instance, primary: Instance) -> bool:
+def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey, failure_time: datetime) -> bool:
     """Return whether an unreachable replica was ahead of the candidate, or was still receiving around the failure."""
-    theirs, ours = received(replica, primary.key), received(candidate, primary.key)
-    if theirs is not None and ours is not None and type(theirs) is type(ours) and missing(theirs, ours):
+    has, seen_time = received(replica, primary), replica.reading.last_seen_time
+    if has and without(has, received(candidate, primary)):
         return True
-    seen_time, failure_time = replica.reading.last_seen_time, primary.reading.last_seen_time
-    return bool(seen_time and failure_time and replica.replicating and failure_time - seen_time < _OLDEST_READING)
+    return bool(seen_time and replica.replicating and failure_time - seen_time < _OLDEST_READING)
 
 
 def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Instance]) -> str:
@@ -148,7 +147,7 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
             return ""
     elif left is not None:
         for has in map(executed, others):
-            left = missing(left, has) if has is not None and type(has) is type(left) else left
+            left = without(left, has)
             if not left:
                 return ""
     return (

@@ -80,7 +80,7 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
         if situation.policy.fence_required
         else ""
     )
-    return f"may still be writable ({member.reading.error or 'no response'}){required}"
+    return f"may still be writable ({member.reading.error}){required}"
 
 
 def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
