@@ -1,4 +1,7 @@
-"""A private certificate authority as PEM files in a directory, and the roles file beside the certificates."""
+"""A private certificate authority as PEM files in a directory, and the roles file beside the certificates.
+
+Certificates have the key identifiers and key usage of RFC 5280, without which Python 3.13 and later refuse them.
+"""
 
 from __future__ import annotations
 
@@ -51,9 +54,11 @@ class Authority:
         """Create an authority, or raise `FileExistsError`: replacing one would invalidate its certificates."""
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _builder(_name(name), _name(name), key.public_key(), _AUTHORITY_LIFETIME)
-        signed = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True).sign(
-            key, hashes.SHA256()
+        signed = (
+            _builder(_name(name), _name(name), key.public_key(), _AUTHORITY_LIFETIME)
+            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(_key_usage(is_authority=True), critical=True)
+            .sign(key, hashes.SHA256())
         )
         _write_private(directory / "ca.key", _pem(key))
         (directory / "ca.pem").write_bytes(signed.public_bytes(Encoding.PEM))
@@ -83,6 +88,9 @@ class Authority:
         names = x509.SubjectAlternativeName([_alternative(each) for each in dict.fromkeys((name, *hosts))])
         signed = (
             _builder(_name(name), self._certificate.subject, key.public_key(), valid_for)
+            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+            .add_extension(_key_usage(is_authority=False), critical=True)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(names, critical=False)
             .sign(self._key, hashes.SHA256())
@@ -133,6 +141,21 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(min(now, now + valid_for) - _CLOCKS)
         .not_valid_after(now + valid_for)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
+    )
+
+
+def _key_usage(*, is_authority: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=not is_authority,
+        key_cert_sign=is_authority,
+        crl_sign=is_authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
     )
 
 

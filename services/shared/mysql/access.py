@@ -29,6 +29,8 @@ def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:
         OSError: The file cannot be read or is not a certificate.
     """
     context = ssl.create_default_context(cafile=None if ca_file is None else str(ca_file))
+    # On by default since Python 3.13. The certificates that MySQL generates for itself have no key identifiers.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = ca_file is not None and verify_names
     if ca_file is None:
         context.verify_mode = ssl.CERT_NONE

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -22,6 +24,29 @@ def run(directory: Path, *arguments: str, command: str = "certs") -> dict[str, s
         raise result.exception
     answer: dict[str, str] = json.loads(result.output)
     return answer
+
+
+async def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
+    for command in (("init",), ("node", "node1", "--host", "127.0.0.1"), ("user", "ann")):
+        run(tmp_path, *command)
+
+    def strict(purpose: ssl.Purpose, name: str) -> ssl.SSLContext:
+        context = ssl.create_default_context(purpose, cafile=tmp_path / "ca.pem")
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        context.load_cert_chain(tmp_path / f"{name}.pem", tmp_path / f"{name}.key")
+        return context
+
+    async def greet(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"accepted")
+        writer.close()
+
+    node, user = strict(ssl.Purpose.CLIENT_AUTH, "node1"), strict(ssl.Purpose.SERVER_AUTH, "ann")
+    async with await asyncio.start_server(greet, "127.0.0.1", 0, ssl=node) as server:
+        reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname(), ssl=user)
+        assert await reader.read() == b"accepted"
+        writer.close()
+        await writer.wait_closed()
 
 
 def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
