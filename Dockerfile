@@ -14,7 +14,7 @@ RUN /opt/uv/bin/uv sync --quiet --locked --no-dev --no-editable && /opt/primacy/
 FROM ${PYTHON_IMAGE}
 RUN useradd --system --uid 10001 --home-dir /var/lib/primacy --create-home primacy
 COPY --from=build /opt/primacy /opt/primacy
-ENV PATH=/opt/primacy/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+ENV PATH=/opt/primacy/bin:$PATH PYTHONSAFEPATH=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER primacy
 WORKDIR /var/lib/primacy
 VOLUME /var/lib/primacy

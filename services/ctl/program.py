@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 
 import typer
 
 from services.ctl.failure import Exit
+from services.shared.runtime.interpreter import PYTHON
 
 
 def run_program(
@@ -21,7 +21,7 @@ def run_program(
 ) -> subprocess.CompletedProcess[str]:
     """Run one of our modules as a program, without a shell, with additional environment variables."""
     return subprocess.run(  # noqa: S603  Our own program.
-        (sys.executable, "-m", module, *arguments),
+        (*PYTHON, "-m", module, *arguments),
         check=False,
         text=True,
         stdout=subprocess.PIPE if capture else None,

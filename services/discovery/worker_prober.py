@@ -10,7 +10,6 @@ import asyncio
 import logging
 import os
 import socket
-import sys
 import zlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -36,6 +35,7 @@ from services.discovery.worker_messages import (
     Signal,
     decode_instance,
 )
+from services.shared.runtime.interpreter import PYTHON
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
 
@@ -89,7 +89,7 @@ class _Worker:
     async def _run_once(self) -> None:
         ours, theirs = socket.socketpair()
         with theirs:
-            command = (sys.executable, "-m", "services.discovery.probe_worker")
+            command = (*PYTHON, "-m", "services.discovery.probe_worker")
             process = await asyncio.create_subprocess_exec(*command, stdin=theirs.fileno())
         ended = asyncio.Event()
         link: Link[Order, Report] = Link(Report, self._take, ended.set)  # type: ignore[arg-type]

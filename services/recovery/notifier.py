@@ -11,7 +11,6 @@ import json
 import logging
 import math
 import os
-import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -24,6 +23,7 @@ from services.recovery.hooks.caller import run_program
 from services.recovery.send_notification import VARIABLE
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.logs import log_with
 
 log = logging.getLogger(__name__)
@@ -198,6 +198,6 @@ async def send_now(target: Target, notification: Notification) -> str:
         "type": _TYPES[notification.severity],
     }
     environment = {**os.environ, VARIABLE: json.dumps(message)}
-    program = (sys.executable, "-m", "services.recovery.send_notification")
+    program = (*PYTHON, "-m", "services.recovery.send_notification")
     outcome = await run_program(program, environment, _TIMEOUT)
     return "" if outcome.succeeded else outcome.text.replace(target.url, target.name)

@@ -14,7 +14,6 @@ import ctypes
 import enum
 import os
 import signal
-import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -24,6 +23,7 @@ from typing import Final
 
 from services.ctl.text import Line, bad, dim, good, line, span_text, strong, warn
 from services.ctl.up.layout import ProcessSpec
+from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.values import EXIT_CONFIG
 
 _PR_SET_PDEATHSIG: Final = 1
@@ -55,7 +55,7 @@ async def start(spec: ProcessSpec) -> asyncio.subprocess.Process:
     _put_aside(spec.log_file)
     with spec.log_file.open("ab") as log:
         return await asyncio.create_subprocess_exec(
-            sys.executable,
+            *PYTHON,
             *spec.program,
             env={**os.environ, **spec.environment},
             stdin=asyncio.subprocess.DEVNULL,
