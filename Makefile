@@ -1,8 +1,14 @@
-# Everything a person runs is here; `make help` lists it. Needs Python 3.11, make, and for the lab Debian's package tools
-# (older versions of MySQL: micromamba).
+# Everything a person runs is here; `make help` lists it. Needs Linux, Python 3.11 to 3.14 and make.
+ifneq ($(shell uname -s),Linux)
+ifneq ($(filter-out help setup format protos breaking clean,$(MAKECMDGOALS)),)
+$(error this needs Linux. Use a virtual machine, or a container: docker run --rm -it -v "$$PWD":/src:ro python:3.13 \
+  sh -c 'git config --global safe.directory "*" && git clone /src /primacy && make -C /primacy $(MAKECMDGOALS)')
+endif
+endif
+
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking types test test-versions demo demo-picture console-picture bench simulate mutants chaos faults fuzz release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking test test-unit test-full test-versions demo demo-picture console-picture bench simulate mutants chaos faults fuzz release clean
 
 UV_VERSION := 0.13.8
 TOOLS := .tools
@@ -23,7 +29,7 @@ SUITE ?= full
 KILLS ?=
 MINUTES ?= $(if $(KILLS),60,5)
 SEED ?= 1
-TESTS ?= tests
+TESTS ?=
 JOBS ?= 2
 # Tests start hundreds of servers, whose files are synced again and again: in memory they take a third of the time less. What
 # is there survives kill -9 as on a disk.
@@ -81,24 +87,26 @@ lint: setup breaking ## ruff, mypy --strict, import-linter, buf
 	@echo "==> import-linter"; $(BIN)/lint-imports
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
 
-breaking: setup ## Refuse contract changes that break clients built from main
+breaking: setup ## Refuse contract changes that break clients of the last release
 	@echo "==> buf breaking"
-	@if git rev-parse --verify --quiet main >/dev/null && git cat-file -e main:protos/buf.yaml 2>/dev/null; then \
-	  cd protos && ../$(BIN)/buf breaking --against '../.git#branch=main,subdir=protos'; \
-	else echo "no branch main to compare with: skipped"; fi
+	@if release=$$(git describe --tags --abbrev=0 --match 'v[0-9]*' 2>/dev/null); then \
+	  git archive "$$release:protos" | $(BIN)/buf breaking protos --against '-#format=tar'; \
+	else echo "no release tag to compare with"; fi
 
-test: setup lab stores ## Run the tests (TESTS=path for a part, JOBS=2 side by side); what fails is run once more alone
-	@echo "==> pytest $(TESTS)"
-	@TMPDIR=$(SCRATCH) $(PYTEST) $(TESTS) || { \
-	  echo "==> the tests that failed, once more without others beside them"; \
-	  TMPDIR=$(SCRATCH) $(BIN)/pytest --last-failed --last-failed-no-failures none --maxfail 10 $(TESTS) \
-	  && echo "==> passed alone. Each failure above is a race or a time limit that a busy machine exceeds: mend it"; }
+test: setup default-lab ## Unit tests, and failovers on MySQL and MariaDB; or all tests in TESTS=path [JOBS=2]
+	@TMPDIR=$(SCRATCH) $(PYTEST) $(or $(TESTS),-m quick)
+
+test-unit: setup ## Unit tests only; installs no server
+	@TMPDIR=$(SCRATCH) $(PYTEST) tests/unit
+
+test-full: setup lab stores ## All tests that `make test` leaves out
+	@TMPDIR=$(SCRATCH) $(PYTEST) -m "not quick" $(TESTS)
 
 test-versions: setup lab stores ## Run the tests on real servers on each version: make test-versions [VERSIONS="mysql-8.0 mariadb-11.8"] [TESTS=path]
-	@failed=; for each in $(VERSIONS); do \
-	  flavor=$${each%%-*}; choice=PRIMACY_LAB_$$(echo $$flavor | tr a-z A-Z)=$${each#*-}; \
+	@failed=; for version in $(VERSIONS); do \
+	  flavor=$${version%%-*}; choice=PRIMACY_LAB_$$(echo $$flavor | tr a-z A-Z)=$${version#*-}; \
 	  echo "==> $$choice pytest -m $$flavor $(TESTS)"; \
-	  env $$choice TMPDIR=$(SCRATCH) $(PYTEST) -m $$flavor $(TESTS) || failed="$$failed $$each"; \
+	  env $$choice TMPDIR=$(SCRATCH) $(PYTEST) -m $$flavor $(TESTS) || failed="$$failed $$version"; \
 	done; test -z "$$failed" || { echo "failed on:$$failed" >&2; exit 1; }
 
 demo: setup default-lab ## Kill a primary and watch the suite promote a replica

@@ -17,9 +17,13 @@ settings.load_profile("primacy")
 gc.disable()
 
 
+@pytest.hookimpl(tryfirst=True)  # Before `-m` selects by markers.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put the short files last: then no process is left alone with a long one."""
-    items.sort(key=lambda item: "unit" in item.path.parts)
+    """Mark unit tests as quick, and put them last: then no process is left alone with a long file."""
+    unit_tests = {item for item in items if item.nodeid.startswith("tests/unit/")}
+    for item in unit_tests:
+        item.add_marker(pytest.mark.quick)
+    items.sort(key=lambda item: item in unit_tests)
 
 
 def pytest_collection_finish() -> None:

@@ -1,4 +1,4 @@
-"""The wheel of the contracts, installed alone, is all that another team's client needs."""
+"""The built wheels: that of the contracts is all that a client needs; that of the product works as declared."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -54,6 +55,16 @@ with grpc.insecure_channel(follower) as channel:
         assert details[0].Unpack(info)
         met["reason"], met["endpoint"] = info.reason, info.metadata["endpoint"]
 print(json.dumps(met))
+"""
+
+IMPORT_ALL = """
+import importlib, pkgutil, sys
+import services
+
+assert services.__file__.startswith(sys.prefix), services.__file__
+for module in pkgutil.walk_packages(services.__path__, "services."):
+    if ".migrations." not in module.name:  # Alembic executes these.
+        importlib.import_module(module.name)
 """
 
 
@@ -136,3 +147,35 @@ async def test_a_client_with_the_wheel_alone_calls_the_group(met: Met) -> None:
 async def test_a_client_with_the_wheel_alone_reads_error_details(met: Met) -> None:
     refused = met.told["code"], met.told["reason"], met.told["endpoint"]
     assert refused == ("FAILED_PRECONDITION", "NOT_LEADER", met.leader)
+
+
+def install_product(directory: Path, protos: Path, resolution: str) -> Path:
+    """Return the interpreter of a new environment with both wheels and their dependencies, ignoring the lock file."""
+
+    def uv(*arguments: str | Path) -> None:
+        subprocess.run([find_uv(), "--quiet", *arguments], cwd=directory, check=True, timeout=200)
+
+    uv("build", "--wheel", "--python", sys.executable, "--out-dir", directory, ROOT)
+    (product,) = directory.glob("primacy-*.whl")
+    uv("venv", "--python", sys.executable, "venv")
+    interpreter = directory / "venv" / "bin" / "python"
+    # Only what the command line names counts as direct.
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
+    options = ("--resolution", resolution, "--only-binary", ":all:", "--compile-bytecode")
+    uv("pip", "install", "--python", interpreter, *options, product, protos, *declared)
+    return interpreter
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("resolution", ["lowest-direct", "highest"])
+async def test_installed_product_fails_over(wheel: Path, tmp_path: Path, resolution: str) -> None:
+    interpreter = install_product(tmp_path, wheel, resolution)
+    for package in ("demo", "tests"):  # Without `services`, which has to come from the wheel.
+        (tmp_path / package).symlink_to(ROOT / package)
+    command = ("env", f"--chdir={tmp_path}", str(interpreter))
+
+    code, _, err = await run(*command, "-c", IMPORT_ALL, deadline_s=60)
+    assert code == 0, err
+    code, out, err = await run(*command, "-m", "demo", deadline_s=200)
+    assert code == 0, out + err
+    assert " 0 lost" in out

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -22,6 +24,15 @@ async def test_a_file_is_judged_one_line_a_finding() -> None:
         ("db0:3306", "DeadMasterAndSomeReplicas", True),
         ("db2:3306", "FirstTierReplicaFailingToConnectToMaster", False),
     ]
+
+
+@pytest.mark.quick
+def test_modules_in_the_working_directory_are_not_imported(tmp_path: Path) -> None:
+    (tmp_path / "services").mkdir()
+    (tmp_path / "services" / "__init__.py").write_text("raise SystemExit('foreign code ran')")
+    command = (Path(sys.executable).with_name("primacy"), "analyze", "--snapshot", SNAPSHOTS / "DeadMaster.json")
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 async def test_flags_reach_the_rules() -> None:

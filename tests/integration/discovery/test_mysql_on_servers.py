@@ -53,6 +53,16 @@ def random_set(chance: random.Random, tags: tuple[str, ...]) -> str:
     return ",".join(parts)
 
 
+@pytest.mark.quick
+@pytest.mark.mysql
+async def test_certificate_that_mysql_generates_is_verified_with_its_authority(lab: Lab) -> None:
+    fleet = await lab.deploy("p", version="8.4")
+    context = tls_context(fleet["p"].data / "ca.pem", verify_names=False)
+    connection = MysqlConnection.connect(key(fleet["p"]), replace(settings(fleet.credentials.app), tls=context))
+    assert connection.query("SHOW SESSION STATUS LIKE 'Ssl_cipher'")[0]["Value"]
+    connection.quit()
+
+
 @pytest.mark.mysql
 async def test_gtid_arithmetic_is_that_of_the_server(lab: Lab) -> None:
     fleet = await lab.deploy("p")

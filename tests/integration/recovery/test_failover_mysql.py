@@ -71,6 +71,7 @@ async def test_hung_primary_is_replaced_and_fenced_when_it_wakes_up(tmp_path: Pa
             assert await is_writable(successor)
 
 
+@pytest.mark.quick
 @pytest.mark.mysql
 async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_leader(tmp_path: Path) -> None:
     async with Lab() as lab:

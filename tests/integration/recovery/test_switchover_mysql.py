@@ -23,6 +23,7 @@ from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_
 from tests.support.recovery.topologies import RECOVERY
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
 async def test_primary_hands_over_and_back_and_nothing_is_lost(flavor: Flavor) -> None:
     async with Lab() as lab:

@@ -33,6 +33,7 @@ from tests.support.suite import Suite
 pytestmark = [pytest.mark.timeout(240)]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "flavor",
     [
@@ -78,6 +79,7 @@ async def test_primary_that_dies_with_a_probing_process_is_replaced(lab: Lab, tm
         assert processes[0] not in now
 
 
+@pytest.mark.quick
 @pytest.mark.mysql
 async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promoted(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
@@ -94,6 +96,7 @@ async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promo
         assert (await ended_recovery(suite, fleet.primary)).node != leader.name
 
 
+@pytest.mark.quick
 @pytest.mark.mysql
 async def test_isolated_leader_does_not_act(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
@@ -179,6 +182,7 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
             assert [entry.epoch for entry in (await node.primaries()).values()] == [1]
 
 
+@pytest.mark.quick
 @pytest.mark.mysql
 async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
