@@ -118,9 +118,9 @@ console-picture: setup ## Draw the web console during a failover into docs/conso
 demo-picture: setup default-lab ## The same, drawn into docs/demo.svg
 	@$(PYTHON) -m demo --svg docs/demo.svg
 
-bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|console [RUNS=10] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|telemetry] [INSTANCES=1000,3000]
+bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|console [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|telemetry] [INSTANCES=1000,3000]
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet or console" >&2; exit 2; }
-	@RUNS=$(RUNS) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
+	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 
 simulate: SECONDS ?= 8
 simulate: setup ## Simulate whole Raft groups: make simulate SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]

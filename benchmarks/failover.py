@@ -1,8 +1,9 @@
-"""Write outage of a failover: `RUNS=10 MODE=kill|stop|leader|vanish python -m benchmarks.failover`.
+"""Write outage of a failover: `RUNS=10 PROFILE=small|stock|busy|large python -m benchmarks.failover`.
 
-Three nodes with default settings on this machine; each run deploys a semi-synchronous primary with three replicas, lets
+Three nodes with default settings on this machine; each run deploys a semi-synchronous primary with two replicas, lets
 an application write to it, kills it, and measures from the last write it acknowledged to the first that its successor
-did.
+did. `PROFILE` selects the servers and their load (see `profiles`), `MODE` the fault. Every line of the output states
+the conditions, as read before the fault.
 
 Modes: `kill` kills the primary with SIGKILL, `stop` hangs it with SIGSTOP and wakes it when the failover is over,
 `leader` kills the node that leads together with the primary; `switchover` lets the primary, which is well, hand over to
@@ -12,7 +13,7 @@ an OpenTelemetry receiver on this machine. `FLAVOR=mariadb` measures MariaDB.
 
 `vanish` drops every packet to and from the primary, in both directions, as after a power cut. The runs are shared out
 among MySQL and MariaDB, with and without semi-synchronous replication. Beside them, the primary of a second fleet
-vanishes whose recovery begins two minutes later: see `late`.
+vanishes whose recovery begins two minutes later (profile `small` only): see `late`.
 
 Once a primary that hung or vanished is back, an application writes to it over a connection that was open before, until
 that fails.
@@ -24,6 +25,7 @@ import asyncio
 import math
 import os
 import resource
+import shutil
 import tempfile
 import time
 from collections import defaultdict
@@ -34,10 +36,12 @@ from pathlib import Path
 from typing import Final
 
 import grpc
+import psutil
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from benchmarks.handover import hand_over_again_and_again
 from benchmarks.late import LateFailover
+from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
 from benchmarks.report import percentile, progress, report, report_value
 from benchmarks.writable import WritableWatch
 from tests.support.behind_haproxy import behind_haproxy
@@ -51,11 +55,13 @@ from tests.support.receivers import Spans, otlp_receiver
 from tests.support.suite import Suite, SuiteNode
 
 BENCH: Final = "failover"
-_TOPOLOGY: Final = "p -> r1 r2 r3"
+_TOPOLOGY: Final = "p -> r1 r2"
 _WARM_WRITES: Final = 200
-_OUTAGE_WITHIN_S: Final = 60.0
+_OUTAGE_WITHIN_S: Final = 180.0
+_SPARE_BYTES: Final = 3 * 10**9  # For the replicas and the nodes.
 _AFTERWARDS_S: Final = 2.0
 _MODES: Final = ("kill", "stop", "leader", "vanish", "switchover", "positions", "haproxy", "telemetry")
+_SWITCHOVERS: Final = ("switchover", "positions")
 _PHASES: Final = ("suspect", "confirm", "decide", "register", "plan", "drain", "promote", "publish", "repoint")
 _FAIL: Final = {"stop": LabInstance.stop, "vanish": LabInstance.vanish}
 _HEAL: Final = {"stop": LabInstance.resume, "vanish": LabInstance.reappear}
@@ -65,6 +71,8 @@ _HEAL: Final = {"stop": LabInstance.resume, "vanish": LabInstance.reappear}
 class Figures:
     """What all runs gave."""
 
+    configuration: dict[str, object] = field(default_factory=dict)
+    usage: list[dict[str, float]] = field(default_factory=list)
     outages_ms: list[float] = field(default_factory=list)
     phases_ms: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     late_ms: list[float] = field(default_factory=list)
@@ -83,6 +91,7 @@ class Setup:
         facts: What tells its figures from those of other setups; empty for the only one.
     """
 
+    profile: Profile
     mode: str
     runs: int
     flavor: Flavor
@@ -92,16 +101,21 @@ class Setup:
 
     async def deploy(self, lab: Lab) -> Fleet:
         """Start a fleet."""
-        return await lab.deploy(_TOPOLOGY, flavor=self.flavor, semi_sync=self.semi_sync)
+        fleet = await lab.deploy(_TOPOLOGY, flavor=self.flavor, semi_sync=self.semi_sync, options=self.profile.options)
+        await prepare(fleet, self.profile)
+        return fleet
 
 
 async def main() -> None:
     """Run the benchmark as the environment asks."""
-    runs, mode = int(os.environ.get("RUNS", "10")), os.environ.get("MODE") or "kill"
+    profile = _profile(os.environ.get("PROFILE") or "small")
+    runs, mode = int(os.environ.get("RUNS", "10")), os.environ.get("MODE") or profile.default_mode
     flavor = os.environ.get("FLAVOR", "")
     if mode not in _MODES:
         raise SystemExit(f"MODE={mode} is none of {', '.join(_MODES)}")
-    setups = _setups(mode, runs, (Flavor(flavor),) if flavor else tuple(Flavor))
+    if mode in _SWITCHOVERS and (profile.connections or profile.resident_bytes):
+        raise SystemExit(f"PROFILE={profile.name} applies to one primary, and MODE={mode} alternates between two")
+    setups = _setups(profile, mode, runs, (Flavor(flavor),) if flavor else tuple(Flavor))
     figures: defaultdict[str, Figures] = defaultdict(Figures)
     for number, setup in enumerate(setups, start=1):
         await _measure(setup, figures[str(setup.facts)])
@@ -109,16 +123,39 @@ async def main() -> None:
             _report(figures[str(setup.facts)], setup)
 
 
-def _setups(mode: str, runs: int, flavors: Sequence[Flavor]) -> list[Setup]:
+def _profile(name: str) -> Profile:
+    """Return the profile of that name; exit with the reason if this machine cannot run it."""
+    if name not in PROFILES:
+        raise SystemExit(f"PROFILE={name} is none of {', '.join(PROFILES)}")
+    profile = PROFILES[name]
+    if profile.connections and shutil.which("sysbench") is None:
+        raise SystemExit(f"PROFILE={name} needs sysbench on the PATH")
+    needed_bytes = profile.resident_bytes + _SPARE_BYTES
+    if profile.resident_bytes and psutil.virtual_memory().available < needed_bytes:
+        raise SystemExit(f"PROFILE={name} needs {needed_bytes / 1e9:.0f} GB of available memory")
+    # Servers and sysbench inherit the limit of open files, whose usual 1,024 is too few for `busy`.
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    return profile
+
+
+def _setups(profile: Profile, mode: str, runs: int, flavors: Sequence[Flavor]) -> list[Setup]:
     if mode == "telemetry":
         # In turn, because the load of a machine changes.
-        without = Setup(mode, math.ceil(runs / 2), flavors[0], facts={"telemetry": "off"})
+        without = Setup(profile, mode, math.ceil(runs / 2), flavors[0], facts={"telemetry": "off"})
         return [without, replace(without, telemetry=True, facts={"telemetry": "on"})] * 2
     if mode != "vanish":
-        return [Setup(mode, runs, flavors[0])]
+        return [Setup(profile, mode, runs, flavors[0])]
     kinds = [(flavor, semi_sync) for flavor in flavors for semi_sync in (True, False)]
     return [
-        Setup(mode, math.ceil(runs / len(kinds)), flavor, semi_sync, {"flavor": flavor.value, "semi_sync": semi_sync})
+        Setup(
+            profile,
+            mode,
+            math.ceil(runs / len(kinds)),
+            flavor,
+            semi_sync,
+            {"flavor": flavor.value, "semi_sync": semi_sync},
+        )
         for flavor, semi_sync in kinds
     ]
 
@@ -145,16 +182,20 @@ async def _measure(setup: Setup, figures: Figures) -> None:
             fleet = await setup.deploy(lab)
             if setup.mode == "positions":
                 await switch_gtid_off(*fleet)
+            figures.configuration = {"profile": setup.profile.name, "semi_sync": setup.semi_sync}
+            figures.configuration |= await read_configuration(fleet)
             async with Suite(fleet, Path(directory), settings=settings) as suite:
-                if setup.mode in ("switchover", "positions"):
-                    await hand_over_again_and_again(suite, fleet, setup.runs, setup.mode)
+                if setup.mode in _SWITCHOVERS:
+                    conditions = figures.configuration | median_usage([await read_usage(fleet.primary)])
+                    await hand_over_again_and_again(suite, fleet, setup.runs, setup.mode, conditions)
                     return
-                late = LateFailover(suite, await setup.deploy(lab)) if setup.mode == "vanish" else None
+                with_late = setup.mode == "vanish" and setup.profile.name == "small"
+                late = LateFailover(suite, await setup.deploy(lab)) if with_late else None
                 if late is not None:
                     await suite.settled(fleet)
                     await late.begin()
                 for run in range(1, setup.runs + 1):
-                    await _run(suite, fleet, setup.mode, figures)
+                    await _run(suite, fleet, setup, figures)
                     progress(f"run {run} of {setup.runs}: {figures.outages_ms[-1]:.0f} ms, {figures.lost[-1]:.0f} lost")
                     if run < setup.runs:
                         fleet = await _next_fleet(lab, suite, fleet, setup)
@@ -191,14 +232,17 @@ async def _discovered(suite: Suite, fleet: Fleet) -> bool:
     return True
 
 
-async def _run(suite: Suite, fleet: Fleet, mode: str, figures: Figures) -> None:
+async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> None:
+    mode = setup.mode
     await suite.settled(fleet)
     primary, leader = fleet.primary, await suite.leader()
     async with AsyncExitStack() as stack:
+        load = await stack.enter_async_context(under_load(primary, setup.profile))
         watch = stack.enter_context(WritableWatch(tuple(fleet)))
         writer = stack.enter_context(Writer((primary, *fleet.replicas)))
         routed = await stack.enter_async_context(behind_haproxy(suite, fleet)) if mode == "haproxy" else None
         await eventually(lambda: writer.count >= _WARM_WRITES, within=30)
+        figures.usage.append(await read_usage(primary) | load)
         connected = primary.connect(account=primary.credentials.app, timeout_s=_OUTAGE_WITHIN_S)
         killed = time.time()
         _FAIL.get(mode, LabInstance.kill)(primary)
@@ -262,7 +306,7 @@ def _collect(figures: Figures, outage: Outage, recovery: recovery_pb2.Recovery, 
 
 
 def _report(figures: Figures, setup: Setup) -> None:
-    mode, facts = setup.mode, setup.facts
+    mode, facts = setup.mode, {**figures.configuration, **median_usage(figures.usage), **setup.facts}
     report(BENCH, mode, "write_outage_ms", figures.outages_ms, **facts)
     report(BENCH, mode, "write_outage_behind_haproxy_ms", figures.routed_ms, **facts)
     report(BENCH, mode, "late_write_outage_ms", figures.late_ms, **facts)
@@ -272,8 +316,6 @@ def _report(figures: Figures, setup: Setup) -> None:
         report(BENCH, mode, f"phase_{phase}_ms", figures.phases_ms[phase], **facts)
     report_value(BENCH, mode, "lost_acknowledged_writes", sum(figures.lost), **facts)
     report_value(BENCH, mode, "double_writer_samples", sum(figures.double), **facts)
-    below = sum(outage < 2000 for outage in figures.outages_ms)
-    report_value(BENCH, mode, "runs_below_2_s", below, runs=len(figures.outages_ms), **facts)
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     report_value(BENCH, mode, "cpu_s", usage.ru_utime + usage.ru_stime, **facts)
     progress(f"median {percentile(figures.outages_ms, 0.5):.0f} ms")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Mapping
 from typing import Final
 
 from primacy.recovery.v1 import recovery_pb2
@@ -22,7 +23,9 @@ _IDS_A_RUN: Final = 1_000_000
 _AFTERWARDS_S: Final = 0.5
 
 
-async def hand_over_again_and_again(suite: Suite, fleet: Fleet, runs: int, mode: str) -> None:
+async def hand_over_again_and_again(
+    suite: Suite, fleet: Fleet, runs: int, mode: str, conditions: Mapping[str, object]
+) -> None:
     """Let two servers of a fleet take turns as primary, and report what that costs an application."""
     figures: defaultdict[str, list[float]] = defaultdict(list)
     lost = double = 0.0
@@ -43,9 +46,9 @@ async def hand_over_again_and_again(suite: Suite, fleet: Fleet, runs: int, mode:
         double += watch.double_writer_samples
         progress(f"run {run} of {runs}: writes blocked for {figures['write_block_ms'][-1]:.0f} ms, {lost:.0f} lost")
     for metric, values in figures.items():
-        report(_BENCH, mode, metric, values)
-    report_value(_BENCH, mode, "lost_acknowledged_writes", lost)
-    report_value(_BENCH, mode, "double_writer_samples", double)
+        report(_BENCH, mode, metric, values, **conditions)
+    report_value(_BENCH, mode, "lost_acknowledged_writes", lost, **conditions)
+    report_value(_BENCH, mode, "double_writer_samples", double, **conditions)
     progress(f"median {percentile(figures['write_block_ms'], 0.5):.0f} ms")
 
 
