@@ -26,6 +26,7 @@ _LATE: Final = ("alembic.command", "encodings.idna", "sqlalchemy.dialects.sqlite
 _LARGEST_REQUEST: Final = 1 << 18
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
+_SYS_PIDFD_OPEN: Final = 434
 
 
 def main() -> None:
@@ -62,7 +63,15 @@ def main() -> None:
             for stream in streams:
                 os.close(stream)
             _tell(report, pid)
-            selector.register(os.pidfd_open(pid), selectors.EVENT_READ, (pid, report))
+            selector.register(_pidfd_open(pid), selectors.EVENT_READ, (pid, report))
+
+
+def _pidfd_open(pid: int) -> int:
+    # Portable builds of Python, such as conda-forge's, lack `os.pidfd_open`: they are compiled for old kernels.
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open failed")
+    return descriptor
 
 
 def _tell(report: int, number: int) -> None:
