@@ -121,5 +121,5 @@ def group_id_of(member: MemberProcess) -> str:
 
 def incarnation_of(member: MemberProcess) -> str:
     """Return which store a member has."""
-    with sqlite3.connect(f"file:{member.database}?mode=ro", uri=True) as database:
+    with contextlib.closing(sqlite3.connect(f"file:{member.database}?mode=ro", uri=True)) as database:
         return str(database.execute("SELECT incarnation FROM raft_member").fetchone()[0])

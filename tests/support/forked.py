@@ -6,6 +6,7 @@ ports, files and a death of their own. `primacy up` starts them as users do.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import functools
 import json
@@ -120,6 +121,11 @@ class _Server:
     process: subprocess.Popen[bytes]
     """Ends when this process does, because the socket is closed then."""
 
+    def close(self) -> None:
+        self.requests.close()
+        self.process.kill()
+        self.process.wait()
+
 
 @functools.cache
 def _server(seed: int, *modules: str) -> _Server:
@@ -133,7 +139,9 @@ def _server(seed: int, *modules: str) -> _Server:
             pass_fds=[theirs.fileno()],
             start_new_session=True,
         )
-    return _Server(requests, process)
+    server = _Server(requests, process)
+    atexit.register(server.close)
+    return server
 
 
 def _is_stopped(pid: int) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
@@ -80,6 +80,11 @@ class ProxysqlStandIn:
             f"SELECT hostgroup_id, hostname, port, status FROM {table} ORDER BY hostgroup_id, hostname, port"
         ).fetchall()
 
+    def close(self) -> None:
+        """Discard its tables."""
+        with self._lock:
+            self._tables.close()
+
     def _copy(self, table: str) -> None:
         self._tables.execute(f"DELETE FROM {table}")
         self._tables.execute(f"INSERT INTO {table} SELECT * FROM mysql_servers")
@@ -88,7 +93,6 @@ class ProxysqlStandIn:
 @contextmanager
 def proxysql_stand_in() -> Iterator[ProxysqlStandIn]:
     """Run one until the block ends."""
-    proxy = ProxysqlStandIn()
-    with mysql_stand_in(proxy.answer, "8.0.11") as server:
+    with closing(ProxysqlStandIn()) as proxy, mysql_stand_in(proxy.answer, "8.0.11") as server:
         proxy.port = server.key.port
         yield proxy

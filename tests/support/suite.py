@@ -244,12 +244,16 @@ class Suite:
         self.nodes: tuple[SuiteNode, ...] = ()
 
     async def __aenter__(self) -> Self:
-        if self._linked:
-            await self._link()
-        self.nodes = self._make_nodes()
-        for node in self.nodes:
-            self._stack.push_async_callback(node.close)
-            node.start()
+        try:
+            if self._linked:
+                await self._link()
+            self.nodes = self._make_nodes()
+            for node in self.nodes:
+                self._stack.push_async_callback(node.close)
+                node.start()
+        except BaseException:
+            await self._stack.aclose()  # Else the warnings about open sockets fail a later test.
+            raise
         return self
 
     async def __aexit__(

@@ -36,8 +36,12 @@ def open_store(url: str, migrations: Path, version_table: str, newest: str) -> s
     """
     try:
         engine = make_engine(url)
-        with engine.begin() as connection:
-            _migrate(connection, migrations, version_table, newest)
+        try:
+            with engine.begin() as connection:
+                _migrate(connection, migrations, version_table, newest)
+        except BaseException:
+            engine.dispose()
+            raise
     except (SQLAlchemyError, OSError) as error:
         raise StoreUnusable(f"store {shown(url)}: {reason_of(error)}") from None
     return engine

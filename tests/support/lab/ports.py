@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import functools
 import os
@@ -80,6 +81,7 @@ def _own_span() -> _Span:
     for first in random.sample(_SPANS, len(_SPANS)):
         lock = _lock_file(f"from-{first}")
         if _lock(lock):
+            atexit.register(lock.close)
             return _Span(first, lock)
         lock.close()
     raise LabError(f"all {len(_SPANS)} parts of the ports from {_SPANS.start} to {_SPANS.stop} are taken")

@@ -214,7 +214,8 @@ async def test_slow_call_does_not_hold_others_up(pair: Pair) -> None:
 
 async def test_caller_with_too_many_open_calls_waits(pair: Pair) -> None:
     pair.journal.gate.clear()
-    calls = [asyncio.ensure_future(carry(pair, b"%d" % number)) for number in range(9 * MAX_CALLS)]
+    # The deadline includes the wait for a turn, so that of the last call has to cover all others.
+    calls = [asyncio.ensure_future(carry(pair, b"%d" % number, within_s=60)) for number in range(9 * MAX_CALLS)]
     await eventually(lambda: len(pair.journal.begun) == MAX_CALLS, within=5)
     pair.journal.gate.set()
     await asyncio.gather(*calls)
