@@ -134,7 +134,7 @@ chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUT
 
 faults: MINUTES = 30
 faults: SEED = 0
-faults: setup lab ## Random faults on real servers: make faults MINUTES=30 [SEED=0] [ROUNDS=300] [JOBS=2], or REPLAY=117
+faults: setup default-lab ## Random faults in three sites, as root: make faults MINUTES=30 [SEED=0] [ROUNDS=300] [JOBS=2], or REPLAY=117
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.faults --minutes $(MINUTES) --seed $(SEED) --jobs $(JOBS) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 	  $(if $(REPLAY),--replay $(REPLAY))
 

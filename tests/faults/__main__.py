@@ -1,7 +1,7 @@
 """Random faults on real servers, round after round.
 
 `python -m tests.faults --minutes M` goes on for so long, `--rounds N` for so many rounds; `--replay SEED` or
-`--replay FIRST-LAST` repeats rounds on a new fleet. Ends with 1 if anything is wrong.
+`--replay FIRST-LAST` repeats rounds on a new cluster. Ends with 1 if anything is wrong.
 """
 
 from __future__ import annotations
@@ -14,40 +14,40 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from tests.faults.campaign import run_rounds
 from tests.faults.outcome import Outcome, summary
-from tests.faults.shapes import blocks
+from tests.faults.plan import series
+from tests.support.lab.errors import MissingPrerequisite
+from tests.support.sites import require_privileges
 
 _ENDLESS: Final = 100_000
 
 
-async def _run(options: argparse.Namespace) -> list[Outcome]:
-    """Run the rounds, on several fleets side by side if asked to; SIGTERM cleans up, as an interrupt does."""
-    running = asyncio.current_task()
-    assert running is not None
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, running.cancel)
-    outcomes: list[Outcome] = []
-    until = time.monotonic() + options.minutes * 60
-    left = iter(blocks(options.seed, options.rounds))
+async def _run(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
+    """Run the rounds and collect their outcomes; SIGTERM cleans up, as an interrupt does."""
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None
+    loop.add_signal_handler(signal.SIGTERM, task.cancel)
+    loop.set_default_executor(ThreadPoolExecutor(8 * options.jobs))
+    deadline = time.monotonic() + options.minutes * 60
+    clusters = series(range(options.seed, options.seed + options.rounds))
+
+    async def work() -> None:
+        for layout, plans in clusters:
+            async with contextlib.aclosing(run_rounds(layout, plans, keep_logs=True)) as rounds:
+                async for outcome in rounds:
+                    outcomes.append(outcome)
+                    detailed = options.replay or outcome.failed or outcome.abandoned
+                    print(outcome.report if detailed else outcome.headline, flush=True)
+                    if time.monotonic() > deadline:
+                        return
+
     async with asyncio.TaskGroup() as jobs:
         for _ in range(options.jobs):
-            jobs.create_task(_work(left, until, outcomes, whole=bool(options.replay)))
-    return outcomes
-
-
-async def _work(left: Iterator[range], until: float, outcomes: list[Outcome], *, whole: bool) -> None:
-    """Run rounds as long as there are any left; with `whole` tell what happened in each, not only in bad ones."""
-    for seeds in left:
-        async with contextlib.aclosing(run_rounds(seeds)) as rounds:
-            async for outcome in rounds:
-                outcomes.append(outcome)
-                told = outcome.story if whole or outcome.violations or outcome.beyond_repair else outcome.failures
-                print("\n".join((outcome.line, *told)), flush=True)
-                if time.monotonic() > until:
-                    return
+            jobs.create_task(work())
 
 
 def _options() -> argparse.Namespace:
@@ -55,7 +55,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=math.inf, help="how long, at most")
     parser.add_argument("--rounds", type=int, default=_ENDLESS, help="how many, at most")
     parser.add_argument("--seed", type=int, default=0, help="of the first round; each further one has the next")
-    parser.add_argument("--jobs", type=int, default=1, help="fleets side by side")
+    parser.add_argument("--jobs", type=int, default=1, help="clusters side by side")
     parser.add_argument("--replay", default="", help="seed of a round to repeat, or FIRST-LAST")
     options = parser.parse_args()
     if options.replay:
@@ -69,10 +69,20 @@ def _options() -> argparse.Namespace:
 def main() -> int:
     """Run rounds until enough was done; print what is wrong, and what was covered."""
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    options, began = _options(), time.monotonic()
-    outcomes = asyncio.run(_run(options))
-    print(summary(outcomes, seconds=time.monotonic() - began))
-    return 1 if any(outcome.violations for outcome in outcomes) else 0
+    options, start = _options(), time.monotonic()
+    try:
+        require_privileges()
+    except MissingPrerequisite as error:
+        print(error, file=sys.stderr)
+        return 2
+    outcomes: list[Outcome] = []
+    try:
+        asyncio.run(_run(options, outcomes))
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        return 130
+    finally:
+        print(summary(outcomes, time.monotonic() - start))
+    return 1 if any(outcome.failed for outcome in outcomes) else 0
 
 
 if __name__ == "__main__":

@@ -1,99 +1,127 @@
-"""Fleets for rounds: each is deployed once for all seeds that share it, and replaced when it cannot be made whole."""
+"""Runs rounds one after another on the same cluster."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-import json
+import random
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+import time
+import traceback
+from collections import deque
+from collections.abc import AsyncGenerator, Iterable
 from pathlib import Path
 from typing import Final
 
-from services.shared.topology.server import Flavor
+from tests.faults.checker import Checker, History, finding_text
+from tests.faults.nemesis import Nemesis
 from tests.faults.outcome import Outcome
-from tests.faults.plan import draw
-from tests.faults.rounds import Rounds
-from tests.faults.shapes import Shape, shape_of
-from tests.support.lab import Lab, LabInstance
-from tests.support.lab.replication import replicate
-from tests.support.small_disk import small_disk
-from tests.support.suite import Suite
+from tests.faults.plan import Action, Plan, Policy
+from tests.faults.repair import restore, run_remedies
+from tests.support.sites import CLUSTER, Layout, Sites, deploy
+from tests.support.sites.node import Api
 
-_DISK_MB: Final = 64
-"""Room for the binary logs of a fleet's life: some hundred thousand rows."""
-_POLICY: Final = {"rejoin_automatically": True, "recover_read_only_primary": True, "recover_locked_semi_sync": True}
-_ACKNOWLEDGES: Final = {
-    Flavor.MYSQL: ("--rpl-semi-sync-replica-enabled=ON",),
-    Flavor.MARIADB: ("--rpl-semi-sync-slave-enabled=ON",),
-}
-"""A former primary acknowledges as soon as it replicates, however often it was started since."""
-_TIMERS: Final = {"HEARTBEAT": "150ms", "ELECTION_MIN": "800ms", "ELECTION_MAX": "1600ms"}
-"""With the default timers nodes that share two cores with several fleets lose their leader now and then."""
-_BLOCK_PERIOD: Final = "5s"
-"""A round has several failovers: with the default of an hour only the first would be automatic."""
+_BRIEF_S: Final = 2.0
 
 
-async def run_rounds(seeds: Sequence[int]) -> AsyncGenerator[Outcome]:
-    """Run the rounds of seeds that share a shape."""
-    left = list(seeds)
-    while left:
-        async with _deployed(shape_of(left[0])) as (rounds, place):
-            for number, seed in enumerate(tuple(left)):
-                outcome = await rounds.run(draw(seed), number)
-                left.pop(0)
-                if outcome.violations or outcome.beyond_repair:
-                    outcome.kept = _keep_logs(place, rounds.servers, seed)
+async def run_rounds(
+    layout: Layout, plans: Iterable[Plan], *, patience: float = 1, keep_logs: bool = False
+) -> AsyncGenerator[Outcome]:
+    """Yield the outcome of each round. The cluster is replaced only if it cannot be repaired.
+
+    Args:
+        patience: Factor for all time limits.
+        keep_logs: Copy the logs of failed rounds to a temporary directory.
+    """
+    remaining = deque(plans)
+    while remaining:
+        async with deploy(layout) as sites:
+            await sites.require("setting set brake.recoveries 0 --reason faults")
+            await _set_policy(sites, Policy.DEFAULT)
+            history = History()
+            while remaining:
+                outcome = Outcome(layout, remaining.popleft())
+                try:
+                    await _run_round(sites, Checker(sites, history, outcome, await sites.primary(), patience))
+                except Exception:  # noqa: BLE001  The round fails, and the campaign continues.
+                    outcome.error, outcome.abandoned = traceback.format_exc(), True
+                outcome.duration_s = time.time() - outcome.start_time
+                outcome.acknowledged_count = len(sites.ledger.since(outcome.start_time))
+                if outcome.failed and keep_logs:
+                    outcome.note(f"logs: {_copy_logs(sites.directory, outcome.plan.seed)}")
                 yield outcome
-                if outcome.beyond_repair:
+                if outcome.abandoned:
                     break
 
 
-@contextlib.asynccontextmanager
-async def _deployed(shape: Shape) -> AsyncIterator[tuple[Rounds, Path]]:
-    """Deploy a fleet and a suite; return them, ready for rounds, and the directory of the suite."""
-    async with contextlib.AsyncExitStack() as stack:
-        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-faults-")))
-        names = [spec.name for specs in shape.clusters for spec in specs]
-        mounts = {name: stack.enter_context(small_disk(place / name, _DISK_MB)) for name in names}
-        disks = {name: mount for name, mount in mounts.items() if mount is not None}
-        lab = await stack.enter_async_context(Lab())
-        fleet = await lab.deploy(
-            shape.topology,
-            flavor=shape.flavor,
-            semi_sync=shape.semi_sync,
-            options=_ACKNOWLEDGES[shape.flavor] if shape.semi_sync else (),
-            options_for={name: [f"--log-bin={disk}/binlog"] for name, disk in disks.items()},
-        )
-        if shape.co_primary:
-            await replicate(fleet.primary, fleet[shape.co_primary])
-        password_file = place / "replication-password"
-        password_file.touch(mode=0o600)
-        password_file.write_text(fleet.credentials.replication.password)
-        policy_file = place / "policy.json"
-        policy_file.write_text(json.dumps(_POLICY))
-        settings = {
-            **{f"PRIMACY_CONSENSUS_{name}": value for name, value in _TIMERS.items()},
-            "PRIMACY_RECOVERY_BLOCK_PERIOD": _BLOCK_PERIOD,
-            "PRIMACY_RECOVERY_PLANNING_POLICY_FILE": str(policy_file),
-            "PRIMACY_RECOVERY_REPLICATION_USER": fleet.credentials.replication.user,
-            "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(password_file),
-        }
-        seeds = [each.endpoint for each in fleet.primaries]
-        suite = Suite(fleet, place / "suite", linked=True, seeds=seeds, settings=settings)
-        rounds = Rounds(shape, fleet, await stack.enter_async_context(suite), disks)
-        await stack.enter_async_context(rounds.directory.followed())
-        await rounds.prepare()
-        yield rounds, place / "suite"
+async def _run_round(sites: Sites, checker: Checker) -> None:
+    outcome, plan = checker.outcome, checker.outcome.plan
+    sites.direct.address = checker.first_primary.host.address
+    if plan.policy is not Policy.DEFAULT:
+        await _set_policy(sites, plan.policy)
+
+    was_healthy = await _run_faults(sites, checker)
+
+    await checker.check_settles()
+    outcome.note("settled")
+    checker.check_promotions(was_healthy=was_healthy)
+    await checker.check_success(())
+    await checker.check_loss()
+    await checker.check_health()
+    if plan.policy is not Policy.DEFAULT:
+        await _set_policy(sites, Policy.DEFAULT)
+
+    since = time.time()
+    if plan.repair or await checker.persists(lambda: checker.outage(since), _BRIEF_S, judged=False):
+        if await run_remedies(sites, checker):
+            await checker.check_settles()
+            await checker.check_health()
+        outcome.abandoned = not await restore(sites, checker)
+        await checker.check_loss()
+        if not outcome.abandoned:
+            await checker.check_alarms()
 
 
-def _keep_logs(place: Path, servers: Iterable[LabInstance], seed: int) -> Path:
-    """Copy what the services and the servers wrote; return where to."""
-    kept = Path(tempfile.mkdtemp(prefix=f"primacy-faults-{seed}-"))
-    for log in place.rglob("output.log"):
-        target = kept / log.relative_to(place)
-        target.parent.mkdir(parents=True)
-        shutil.copy(log, target)
-    for server in servers:
-        shutil.copy(server.error_log, kept / f"{server.name}.log")
-    return kept
+async def _run_faults(sites: Sites, checker: Checker) -> bool:
+    """Inject the faults, check the claims made meanwhile, and end them; return whether the cluster was "healthy"."""
+    outcome, plan = checker.outcome, checker.outcome.plan
+    chance = random.Random(plan.seed)
+
+    async def findings() -> str:
+        return ", ".join(map(finding_text, await sites.call(Api.findings)))
+
+    async with contextlib.AsyncExitStack() as undo:
+        nemesis = Nemesis(sites, checker, chance, undo)
+        leftovers = await checker.persists(findings, _BRIEF_S, judged=False)
+        for fault in plan.background:
+            await nemesis.inject(fault)
+        healthy = await checker.reports_healthy()
+        outcome.note("healthy" if healthy else f"not healthy {leftovers}")
+        failover_required = healthy and plan.requires_failover
+        if failover_required and plan.fault.action is Action.KILL:
+            await checker.record_announcement()
+        if not await nemesis.inject(plan.fault):
+            return healthy
+        for fault in plan.overlaps:
+            await asyncio.sleep(chance.random() ** 2)
+            await nemesis.inject(fault)
+        await asyncio.sleep(plan.hold_s)
+        if plan.lasting:
+            await checker.await_reaction(failover_required=failover_required and not sites.down >= set(sites.servers))
+            await checker.check_success(sites.servers if healthy else ())
+            await checker.check_health()
+        outcome.note("the faults end")
+    return healthy
+
+
+async def _set_policy(sites: Sites, policy: Policy) -> None:
+    # With the default block period of an hour, only the first failover of a cluster would be automatic.
+    await sites.require(f"policy set {CLUSTER} {policy.value} --block-period 1s --reason faults")
+
+
+def _copy_logs(directory: Path, seed: int) -> Path:
+    target = Path(tempfile.mkdtemp(prefix=f"primacy-faults-{seed}-"))
+    for log in (*directory.glob("*/*.log"), *directory.glob("*/*/output.log")):
+        shutil.copy(log, target / "-".join(log.relative_to(directory).parts))
+    return target

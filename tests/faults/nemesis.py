@@ -1,308 +1,271 @@
-"""Carries out the faults of a round, each by itself, and notes what was done when."""
+"""Injects faults. They stay in force until the exit stack of the round ends them, the latest first."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
+import random
+import secrets
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Final
 
-import grpc
 import pymysql
-from google.protobuf import duration_pb2
-from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2, topology_pb2_grpc
-from primacy.topology.v1 import topology_pb2 as names_pb2
 
-from services.ctl.nodes import Service
-from services.shared.topology.server import Flavor
-from tests.faults.plan import Action, Fault, Target
-from tests.support.lab import LabInstance
-from tests.support.lab.accounts import Account
-from tests.support.small_disk import fill
-from tests.support.suite import Suite, SuiteNode
+from tests.faults.checker import Checker
+from tests.faults.claims import Promotion
+from tests.faults.plan import Action, Fault
+from tests.support.eventually import eventually
+from tests.support.lab import Account
+from tests.support.sites import CLUSTER, SITES, SQL_ERRORS, Server, Sites, subnet
+from tests.support.sites.application import Proxy
+from tests.support.sites.node import SERVICES, Node, NodeUnavailable, node_address
 
-_CALL_S: Final = 30.0
-_LOCK_S: Final = 20.0
+_MOST_SERVERS: Final = 4
 _FEW_CONNECTIONS: Final = 10
-_LOCKS: Final = {
-    (Action.READ_LOCK, Flavor.MYSQL): ("FLUSH TABLES WITH READ LOCK",),
-    (Action.READ_LOCK, Flavor.MARIADB): ("FLUSH TABLES WITH READ LOCK",),
-    (Action.BACKUP_LOCK, Flavor.MYSQL): ("LOCK INSTANCE FOR BACKUP",),
-    (Action.BACKUP_LOCK, Flavor.MARIADB): ("BACKUP STAGE START", "BACKUP STAGE BLOCK_COMMIT"),
-    (Action.LONG_TRANSACTION, Flavor.MYSQL): ("START TRANSACTION", "SELECT COUNT(*) FROM app.writes FOR UPDATE"),
-    (Action.LONG_TRANSACTION, Flavor.MARIADB): ("START TRANSACTION", "SELECT COUNT(*) FROM app.writes FOR UPDATE"),
-}
-_WRITABLE: Final = {
-    Flavor.MYSQL: ("--read-only=OFF", "--super-read-only=OFF"),
-    Flavor.MARIADB: ("--read-only=OFF",),
-}
-_READ_ONLY: Final = {Flavor.MYSQL: ("--read-only=ON", "--super-read-only=ON"), Flavor.MARIADB: ("--read-only=ON",)}
+_LONG_STATEMENT_S: Final = 14
+_SHUTDOWN_S: Final = 20
+_MANUAL_WORK_S: Final = 6
 
 
 class Nemesis:
-    """Hits whoever has the role that a fault names."""
+    """The faults of one round; the method for an action has the action's name."""
 
-    def __init__(
-        self,
-        clusters: Sequence[Sequence[LabInstance]],
-        suite: Suite,
-        disks: Mapping[str, Path],
-        primary_of: Callable[[int], LabInstance],
-    ) -> None:
-        """Prepare the faults of one round.
+    def __init__(self, sites: Sites, checker: Checker, chance: random.Random, undo: contextlib.AsyncExitStack) -> None:
+        self._sites = sites
+        self._checker = checker
+        self._note = checker.outcome.note
+        self._chance = chance
+        self._undo = undo
+        self._primary = checker.first_primary
 
-        Args:
-            clusters: The servers, by cluster.
-            suite: Its nodes.
-            disks: Where the binary log of each server is, by name; only small file systems of their own.
-            primary_of: Returns the current primary of a cluster.
-        """
-        self.away: set[LabInstance] = set()
-        self.timeline: list[str] = []
-        self.rested = asyncio.Event()
-        """Set when servers that stay away until the fleet is at rest may come back."""
-        self._clusters = clusters
-        self._suite = suite
-        self._disks = disks
-        self._primary_of = primary_of
-        self._waits_for_room: set[LabInstance] = set()
-        self._first = [primary_of(number) for number in range(len(clusters))]
-        self._begun = time.monotonic()
-
-    def note(self, text: str) -> None:
-        """Write a line into the timeline."""
-        self.timeline.append(f"{time.monotonic() - self._begun:6.2f} s  {text}")
-
-    async def carry_out(self, fault: Fault) -> None:
-        """Do one thing at its time, and undo it."""
-        await asyncio.sleep(fault.at_s)
-        match fault.action:
-            case Action.KILL | Action.STOP | Action.VANISH:
-                await self._take_down(fault)
-            case Action.SWITCHOVER | Action.RELOCATE | Action.FAILOVER | Action.REJOIN:
-                await self._change(fault)
-            case Action.READ_LOCK | Action.BACKUP_LOCK | Action.LONG_TRANSACTION:
-                await self._lock(fault)
-            case Action.FILL_CONNECTIONS:
-                await self._fill_connections(fault)
-            case Action.FILL_DISK:
-                await self._fill_disk(fault)
-            case _:
-                await self._hit_node(fault)
-
-    def _server(self, fault: Fault) -> LabInstance | None:
-        """Return whom a fault hits; None = that server, or all of the role, are away already."""
-        primary = self._primary_of(fault.cluster)
-        if fault.target is not Target.REPLICA:
-            server = primary if fault.target is Target.PRIMARY else self._first[fault.cluster]
-            return None if server in self.away else server
-        replicas = [each for each in self._clusters[fault.cluster] if each is not primary and each not in self.away]
-        return replicas[int(fault.choice * len(replicas))] if replicas else None
-
-    async def _take_down(self, fault: Fault) -> None:
-        server = self._server(fault)
-        if server is None:
-            self.note(f"{fault}: is away already")
-            return
-        self.away.add(server)
-        self.note(f"{fault.action.value} {server.name}")
-        match fault.action:
-            case Action.KILL:
-                server.kill()
-                await self._hold(fault)
-                await server.shutdown()  # Reaps it.
-                self.note(f"start {server.name}{', writable' if fault.writable else ''}")
-                await server.start(*(_WRITABLE if fault.writable else _READ_ONLY)[server.flavor])
-            case Action.STOP:
-                server.stop()
-                await self._hold(fault)
-                server.resume()
-            case _:
-                server.vanish()
-                await self._hold(fault)
-                server.reappear()
-        self.note(f"{server.name} is back")
-        self.away.discard(server)
-        if server in self._waits_for_room and fault.action is not Action.KILL:
-            await self._start_anew(server, fault.cluster)
-
-    async def _hold(self, fault: Fault) -> None:
-        if fault.for_s is None:
-            await self.rested.wait()
+    async def inject(self, fault: Fault) -> bool:
+        """Start a fault; return False if earlier faults have made that impossible."""
+        sites = self._sites
+        nodes = [node for node in sites.nodes if node not in sites.down]
+        if not nodes:
+            return False
+        with contextlib.suppress(NodeUnavailable):
+            self._primary = sites.server(await nodes[0].api.primary() or self._primary.endpoint)
+        targets: list[Node | Server] = []
+        if fault.action.hits_nodes:
+            for node in nodes:
+                with contextlib.suppress(NodeUnavailable):
+                    if await node.api.leads() != fault.secondary:
+                        targets.append(node)
         else:
-            await asyncio.sleep(fault.for_s)
-
-    async def _lock(self, fault: Fault) -> None:
-        server = self._server(fault)
-        if server is None:
-            return
-        self.note(f"{fault.action.value} on {server.name}")
+            servers = (server for server in sites.servers if (server is self._primary) != fault.secondary)
+            targets += (server for server in servers if server not in sites.down or fault.action is Action.FAILOVER)
+        if not targets:
+            self._note(f"{fault} has no target")
+            return False
+        target = self._chance.choice(targets)
+        self._note(f"{fault.action} {target}")
         try:
-            async with _session(server) as session:
-                for statement in _LOCKS[fault.action, server.flavor]:
-                    await asyncio.to_thread(_run, session, statement)
-                await self._hold(fault)
-        except (pymysql.err.MySQLError, OSError) as error:
-            self.note(f"{fault.action.value} on {server.name} ended: {error}")
+            await getattr(self, fault.action)(target)
+        except pymysql.err.OperationalError as error:
+            self._note(f"{fault.action} was not possible: {error}")
+            return False
+        return True
+
+    async def kill(self, server: Server) -> None:
+        self._mark_down(server)
+        self._undo.push_async_callback(self._restart, server)
+        await server.kill()
+
+    async def shut_down(self, server: Server) -> None:
+        self._mark_down(server)
+        self._undo.push_async_callback(self._restart, server)
+        server.signal(signal.SIGTERM)
+        await server.kill(after_s=_SHUTDOWN_S)  # As systemd does.
+
+    async def hang(self, server: Server) -> None:
+        self._mark_down(server)
+        self._undo.callback(server.signal, signal.SIGCONT)
+        server.signal(signal.SIGSTOP)
+
+    async def vanish(self, server: Server) -> None:
+        self._mark_down(server)
+        self._undo.enter_context(self._sites.network.cut_off(server.host.address))
+
+    async def cut_site(self, server: Server) -> None:
+        members: list[Node | Server] = [*self._sites.nodes, *self._sites.servers]
+        self._mark_down(*(member for member in members if member.site == server.site))
+        self._undo.enter_context(self._sites.network.cut_off(subnet(server.site)))
+
+    blip = cut_site
+
+    async def freeze_disk(self, server: Server) -> None:
+        self._mark_down(server)
+        self._undo.enter_context(server.disk.frozen())
+
+    async def fill_disk(self, server: Server) -> None:
+        self._mark_down(server)
+        # A server aborts, or checks only once a minute whether there is space again.
+        self._undo.push_async_callback(self._restart, server)
+        self._undo.enter_context(server.disk.full())
+
+    async def power_cut(self, primary: Server) -> None:
+        sites = self._sites
+        self._mark_down(*sites.nodes, *sites.servers)
+        self._undo.push_async_callback(self._restore_power)
+        for node in sites.nodes:
+            node.signal(signal.SIGKILL)
+        for server in sites.servers:
+            server.signal(signal.SIGKILL)
+        for proxy in sites.proxies:
+            proxy.kill()
+        for server in sites.servers:
+            await server.kill()
+            server.disk.lose_power()
+        if not sites.layout.sync_binlog:
+            self._checker.accept_loss(primary)
+
+    async def kill_node(self, node: Node) -> None:
+        self._signal_node(node, signal.SIGKILL, *SERVICES)
+
+    async def kill_service(self, node: Node) -> None:
+        self._signal_node(node, signal.SIGKILL, self._chance.choice(list(SERVICES)))
+
+    async def hang_service(self, node: Node) -> None:
+        self._signal_node(node, signal.SIGSTOP, self._chance.choice(list(SERVICES)))
+
+    async def hang_quorum(self, survivor: Node) -> None:
+        for node in self._sites.nodes:
+            if node is not survivor:
+                self._signal_node(node, signal.SIGSTOP, *SERVICES)
+
+    async def isolate_node(self, node: Node) -> None:
+        self._mark_down(node)
+        self._undo.enter_context(self._sites.network.cut_off(node_address(node.site)))
+
+    async def open_transaction(self, server: Server) -> None:
+        session = server.session("BEGIN", "SELECT COUNT(*) FROM app.writes", account=self._sites.credentials.app)
+        await self._undo.enter_async_context(session)
+
+    async def read_lock(self, server: Server) -> None:
+        await self._occupy(server, "FLUSH TABLES WITH READ LOCK")
+
+    async def backup_lock(self, server: Server) -> None:
+        if server.mariadb:
+            await self._occupy(server, "BACKUP STAGE START", "BACKUP STAGE BLOCK_COMMIT")
         else:
-            self.note(f"{fault.action.value} on {server.name} is over")
+            await self._occupy(server, "LOCK INSTANCE FOR BACKUP")
 
-    async def _fill_connections(self, fault: Fault) -> None:
-        """Leave applications no free connection; one is kept for administrators."""
-        server = self._server(fault)
-        if server is None:
-            return
-        self.note(f"{fault.action.value} of {server.name}")
-        try:
-            before = await server.variable("max_connections")
-            async with _session(server) as administrator, contextlib.AsyncExitStack() as others:
-                await asyncio.to_thread(_run, administrator, f"SET GLOBAL max_connections = {_FEW_CONNECTIONS}")
-                with contextlib.suppress(pymysql.err.MySQLError, OSError):
-                    for _ in range(_FEW_CONNECTIONS):
-                        await others.enter_async_context(_session(server, server.credentials.app))
-                await self._hold(fault)
-                await asyncio.to_thread(_run, administrator, f"SET GLOBAL max_connections = {before}")
-        except (pymysql.err.MySQLError, OSError) as error:
-            self.note(f"{fault.action.value} of {server.name} ended: {error}")
-        else:
-            self.note(f"{fault.action.value} of {server.name} is over")
+    async def blocked_ddl(self, replica: Server) -> None:
+        """Let the applier's `ALTER TABLE` wait for the metadata lock of a report."""
+        await self._occupy(replica, "BEGIN", "SELECT * FROM lab.placement")
+        await self._primary.sql("ALTER TABLE lab.placement FORCE")
 
-    async def _fill_disk(self, fault: Fault) -> None:
-        """Leave a server no room for its binary log, then free it and start the server anew, as a person would.
-
-        Servers look only once a minute whether there is room again.
-        """
-        server = self._server(fault)
-        if server is None or server.name not in self._disks:
-            return
-        self.note(f"{fault.action.value} of {server.name}")
-        ballast = self._disks[server.name] / "full"
-        await asyncio.to_thread(fill, ballast)
-        await self._hold(fault)
-        ballast.unlink()
-        if server in self.away:
-            self._waits_for_room.add(server)
-        else:
-            await self._start_anew(server, fault.cluster)
-
-    async def _start_anew(self, server: LabInstance, cluster: int) -> None:
-        """Kill a server that still waits for space on its disk, and start it in its current role."""
-        self.away.add(server)
-        self.note(f"kill {server.name}, whose disk has room again")
-        writable = server is self._primary_of(cluster)
-        server.kill()
-        await server.shutdown()
-        await server.start(*(_WRITABLE if writable else _READ_ONLY)[server.flavor])
-        self.note(f"{server.name} is back{', writable' if writable else ''}")
-        self.away.discard(server)
-
-    async def _hit_node(self, fault: Fault) -> None:
-        node = await self._node(fault)
-        if node is None:
-            return
-        what = f"{fault.action.value} {fault.service}".strip()
-        self.note(f"{what} {node.name}")
-        several = fault.action is Action.STOP_QUORUM
-        nodes = [each for each in self._suite.nodes if each is not node] if several else [node]
-        services = [Service[fault.service.upper()]] if fault.service else list(Service)
-        processes = [each.processes[service] for each in nodes for service in services]
-        match fault.action:
-            case Action.KILL_NODE | Action.KILL_SERVICE:
-                for process in processes:
-                    process.signal(signal.SIGKILL)
-                for process in processes:
-                    await asyncio.to_thread(process.kill)
-            case Action.STOP_NODE | Action.STOP_SERVICE | Action.STOP_QUORUM:
-                for process in processes:
-                    await asyncio.to_thread(process.signal, signal.SIGSTOP)
-            case _:
-                await self._suite.isolate(node)
-        await self._hold(fault)
-        await self._suite.heal()
-        for process in processes:
-            process.signal(signal.SIGCONT)
-            process.start()
-        self.note(f"{what} {node.name} is over")
-
-    async def _node(self, fault: Fault) -> SuiteNode | None:
-        try:
-            leader = await self._suite.leader(within=5)
-        except AssertionError:
-            return None
-        if fault.target is Target.LEADER:
-            return leader
-        others = [node for node in self._suite.nodes if node is not leader]
-        return others[int(fault.choice * len(others))]
-
-    async def _change(self, fault: Fault) -> None:
-        """Ask for a switchover or a relocation, as a person would who does not know of the faults."""
-        server = self._server(fault)
-        node = self._suite.nodes[int(fault.choice * len(self._suite.nodes))]
-        if server is None:
-            return
-        self.note(f"{fault.action.value}: {server.name}")
-        try:
-            text = await self._asked(node, server, fault)
-        except grpc.aio.AioRpcError as error:
-            text = f"refused: {error.details()}"
-        self.note(f"{fault.action.value} {server.name}: {text}")
-
-    async def _asked(self, node: SuiteNode, server: LabInstance, fault: Fault) -> str:
-        where, who = endpoint_of(server), "faults"
-        if fault.action is Action.RELOCATE:
-            return await self._relocate(node, server, fault)
-        if fault.action is Action.REJOIN:
-            rejoin = recovery_pb2.StartRejoinRequest(instance=where, requested_by=who)
-            return _begun((await node.recovery.StartRejoin(rejoin, timeout=_CALL_S)).recovery)
-        entry = (await node.primaries()).get(self._primary_of(fault.cluster).endpoint)
-        if entry is None:
-            return "the directory knows no primary"
-        if fault.action is Action.FAILOVER:
-            failover = recovery_pb2.StartFailoverRequest(cluster=entry.cluster_id, requested_by=who)
-            return _begun((await node.recovery.StartFailover(failover, timeout=_CALL_S)).recovery)
-        switchover = recovery_pb2.StartSwitchoverRequest(cluster=entry.cluster_id, target=where, requested_by=who)
-        return _begun((await node.recovery.StartSwitchover(switchover, timeout=_CALL_S)).recovery)
-
-    async def _relocate(self, node: SuiteNode, server: LabInstance, fault: Fault) -> str:
-        others = [each for each in self._clusters[fault.cluster] if each is not server]
-        below = others[int(fault.choice * 997) % len(others)]
-        request = topology_pb2.RelocateRequest(
-            instance=endpoint_of(server),
-            below=endpoint_of(below),
-            requested_by="faults",
-            reason="campaign",
-            timeout=duration_pb2.Duration(seconds=5),
+    async def long_statement(self, replica: Server) -> None:
+        """Keep the applier executing one statement, as building an index does, but without using the CPU."""
+        self._checker.busy_until[replica] = time.time() + _LONG_STATEMENT_S
+        duration = f"IF(@@report_host = '{replica.host.address}', {_LONG_STATEMENT_S}, 0)"
+        await self._primary.sql(
+            "SET SESSION binlog_format = STATEMENT", f"REPLACE INTO lab.placement VALUES (1, SLEEP({duration}))"
         )
-        stub = topology_pb2_grpc.TopologyServiceStub(node.channel(Service.RECOVERY))
-        answer = await stub.Relocate(request, timeout=_CALL_S)
-        return f"below {below.name}: {change_pb2.TopologyChange.State.Name(answer.change.state)}"
 
+    async def fill_connections(self, server: Server) -> None:
+        self._mark_down(server)
+        self._undo.push_async_callback(self._set_connection_limit, server, await server.variable("max_connections"))
+        await self._set_connection_limit(server, str(_FEW_CONNECTIONS))
+        with contextlib.suppress(*SQL_ERRORS):
+            for _ in range(_FEW_CONNECTIONS):
+                await self._undo.enter_async_context(server.session(account=self._sites.credentials.app))
 
-def _begun(recovery: recovery_pb2.Recovery) -> str:
-    return f"began {recovery.recovery_id}"
+    async def switchover(self, replica: Server) -> None:
+        await self._command(f"switchover {CLUSTER} --to {replica}")
 
+    async def failover(self, primary: Server) -> None:
+        await self._command(f"failover {CLUSTER}")
 
-def endpoint_of(server: LabInstance) -> names_pb2.Endpoint:
-    """Return a server's endpoint as a message."""
-    return names_pb2.Endpoint(host=server.host, port=server.port)
+    async def relocate(self, replica: Server) -> None:
+        source = self._chance.choice([server for server in self._sites.servers if server is not replica])
+        await self._command(f"relocate {replica} --below {source} --wait 2s")
 
+    async def promote_by_sql(self, replica: Server) -> None:
+        """Replace a dead primary by hand while recoveries are off, write to the new one, and switch them on again."""
+        await self._sites.require("setting set recoveries off --reason faults")
+        try:
+            await self.kill(self._primary)
+            start_time = time.time()
+            await replica.promote()
+            self._checker.record_manual(Promotion(self._primary.endpoint, replica.endpoint, start_time, time.time()))
+            self._sites.direct.address = replica.host.address
+            await asyncio.sleep(_MANUAL_WORK_S)
+        finally:
+            await self._sites.require("setting set recoveries on --reason faults")
 
-def _run(session: pymysql.Connection[pymysql.cursors.DictCursor], statement: str) -> None:
-    with session.cursor() as cursor:
-        cursor.execute(statement)
-        cursor.fetchall()
+    async def rotate_recovery_password(self, primary: Server) -> None:
+        await self._rotate(primary, self._sites.credentials.management.user)
 
+    async def rotate_replication_password(self, primary: Server) -> None:
+        """Change the password but not the channels, which keep running until they reconnect."""
+        await self._rotate(primary, self._sites.credentials.replication.user)
 
-@contextlib.asynccontextmanager
-async def _session(
-    server: LabInstance, account: Account | None = None
-) -> AsyncIterator[pymysql.Connection[pymysql.cursors.DictCursor]]:
-    connection = await asyncio.to_thread(server.connect, account=account, timeout_s=_LOCK_S)
-    try:
-        yield connection
-    finally:
-        with contextlib.suppress(Exception):
-            connection._force_close()  # type: ignore[attr-defined]
+    async def add_replica(self, primary: Server) -> None:
+        """Add a fresh clone. The configuration of HAProxy is generated again only by the next repair."""
+        sites = self._sites
+        if len(sites.servers) < _MOST_SERVERS:
+            site = self._chance.choice(SITES)
+            replica = await sites.add_server(dataclasses.replace(sites.servers[1].spec, name="new", data_center=site))
+            await sites.clone(replica, primary)
+            await self._command(f"discover {replica}")
+
+    async def purge_logs(self, server: Server) -> None:
+        logs = await server.sql("FLUSH LOCAL BINARY LOGS", "SHOW BINARY LOGS", timeout_s=3)
+        await server.sql(f"PURGE BINARY LOGS TO '{logs[-1]['Log_name']}'", timeout_s=3)
+
+    async def stop_replication(self, replica: Server) -> None:
+        self._checker.busy_until.setdefault(replica, 0)
+        await replica.sql("STOP REPLICA", timeout_s=3)
+        await self._command(f"discover {replica}")  # Saves the wait for the next probe.
+
+    def _mark_down(self, *members: Node | Server) -> None:
+        self._checker.last_fault_time = time.time()
+        self._undo.callback(self._sites.down.difference_update, set(members) - self._sites.down)
+        self._sites.down.update(members)
+
+    async def _restart(self, server: Server) -> None:
+        await server.kill()
+        self._note(f"start {server}")
+        self._checker.restarts.append((server.endpoint, time.time()))
+        await server.start()
+
+    async def _restore_power(self) -> None:
+        hosts: list[Server | Node | Proxy] = [*self._sites.servers, *self._sites.nodes, *self._sites.proxies]
+        self._chance.shuffle(hosts)
+        for host in hosts:
+            if isinstance(host, Server):
+                await self._restart(host)
+            else:
+                self._note(f"start {host}")
+                host.start()
+            await asyncio.sleep(self._chance.uniform(0, 0.8))
+
+    def _signal_node(self, node: Node, number: signal.Signals, *services: str) -> None:
+        self._note(f"{number.name} to {', '.join(services)} in {node.site}")
+        self._mark_down(node)
+        self._undo.callback(node.start)
+        self._undo.callback(node.signal, signal.SIGCONT)
+        node.signal(number, services)
+
+    async def _occupy(self, server: Server, *statements: str) -> None:
+        self._checker.busy_until.setdefault(server, 0)
+        await self._undo.enter_async_context(server.session(*statements))
+
+    async def _set_connection_limit(self, server: Server, limit: str) -> None:
+        async def attempt() -> bool:
+            return not await server.sql(f"SET GLOBAL max_connections = {limit}")
+
+        await eventually(attempt, within=30, retry_on=SQL_ERRORS)
+
+    async def _rotate(self, primary: Server, user: str) -> None:
+        account = Account(user, secrets.token_hex(8))
+        await primary.sql(f"ALTER USER {user} IDENTIFIED BY '{account.password}'")
+        self._sites.store_password(account)
+
+    async def _command(self, line: str) -> None:
+        result = await self._sites.command(line)
+        self._note(f"primacy {line}: exit code {result.code} {result.err.strip()}")

@@ -1,171 +1,232 @@
-"""What is done in one round: a value that is drawn from the seed alone."""
+"""What a seed stands for: a cluster, a policy and faults. Pure."""
 
 from __future__ import annotations
 
+import enum
+import itertools
 import random
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from enum import Enum
-from typing import Final
+from typing import Final, TypeVar
 
-from tests.faults.shapes import Shape, shape_of
+from tests.support.lab import Flavor
+from tests.support.sites import Layout, OptionFile, SemiSync
 
+ROUNDS_PER_CLUSTER: Final = 10
 
-class Action(Enum):
-    """One kind of trouble, or of work that goes on at the same time."""
+_T = TypeVar("_T")
+_PAIR: Final = "p@dc1 -> r1@dc2"
+_MARIADB: Final = Flavor.MARIADB
+_SEMI_SYNC: Final = SemiSync.DEFAULT_TIMEOUT
+_STRICT: Final = SemiSync.NO_TIMEOUT
 
-    KILL = "kill"
-    STOP = "stop"
-    VANISH = "vanish"
-    KILL_NODE = "kill_node"
-    STOP_NODE = "stop_node"
-    KILL_SERVICE = "kill_service"
-    STOP_SERVICE = "stop_service"
-    ISOLATE_NODE = "isolate_node"
-    STOP_QUORUM = "stop_quorum"
-    SWITCHOVER = "switchover"
-    RELOCATE = "relocate"
-    FAILOVER = "failover"
-    REJOIN = "rejoin"
-    READ_LOCK = "read_lock"
-    BACKUP_LOCK = "backup_lock"
-    LONG_TRANSACTION = "long_transaction"
-    FILL_CONNECTIONS = "fill_connections"
-    FILL_DISK = "fill_disk"
-
-
-class Target(Enum):
-    """What is hit, by the role that it has at that moment, or, of the first primary, had as the round began."""
-
-    PRIMARY = "primary"
-    FIRST_PRIMARY = "first_primary"
-    REPLICA = "replica"
-    LEADER = "leader"
-    FOLLOWER = "follower"
+LAYOUTS: Final = (
+    Layout("semi-sync", semi_sync=_SEMI_SYNC),
+    Layout("mariadb-stock", flavor=_MARIADB, stock_channels=True, sync_binlog=0),
+    Layout("strict-privileged", semi_sync=_STRICT, privileged_clients=True),
+    Layout("mariadb-one-file", flavor=_MARIADB, semi_sync=_SEMI_SYNC, option_file=OptionFile.ALL_READ_ONLY),
+    Layout("pair", _PAIR, semi_sync=_SEMI_SYNC, option_file=OptionFile.ALL_READ_ONLY),
+    Layout("mariadb-privileged", flavor=_MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True),
+    Layout("stock", semi_sync=_SEMI_SYNC, stock_channels=True, option_file=OptionFile.ALL_WRITABLE),
+    Layout("mariadb-strict", flavor=_MARIADB, semi_sync=_STRICT),
+    Layout("unsynced-delayed", "p@dc1 -> r1@dc2 r2@dc3{delay=2}", option_file=OptionFile.ALL_READ_ONLY, sync_binlog=0),
+    Layout("mariadb-intermediate", "p@dc1 -> r1@dc1 r2@dc2(r3@dc3)", _MARIADB, _SEMI_SYNC),
+    Layout("co-primaries", co_primary="r1"),
+    Layout("mariadb-pair", _PAIR, _MARIADB, option_file=OptionFile.ALL_WRITABLE),
+)
 
 
-SERVER_DOWN: Final = (Action.KILL, Action.STOP, Action.VANISH)
-CHANGES: Final = (Action.SWITCHOVER, Action.RELOCATE, Action.FAILOVER, Action.REJOIN)
+class Policy(enum.Enum):
+    """Options of `primacy policy set`."""
 
-ON_SERVERS: Final = {
-    Action.KILL: 6,
-    Action.STOP: 3,
-    Action.VANISH: 4,
-    Action.SWITCHOVER: 2,
-    Action.RELOCATE: 1,
-    Action.FAILOVER: 1,
-    Action.REJOIN: 1,
-    Action.FILL_CONNECTIONS: 1,
-    Action.FILL_DISK: 1,
-    Action.READ_LOCK: 1,
-    Action.BACKUP_LOCK: 1,
-    Action.LONG_TRANSACTION: 1,
-}
-ON_NODES: Final = {
-    Action.KILL_NODE: 2,
-    Action.STOP_NODE: 2,
-    Action.KILL_SERVICE: 3,
-    Action.STOP_SERVICE: 2,
-    Action.ISOLATE_NODE: 1,
-    Action.STOP_QUORUM: 1,
-}
-SERVICES: Final = ("consensus", "discovery", "analysis", "recovery")
-_ON_A_NODE: Final = 0.3
-_LASTING: Final = 0.6
-"""Share of dead servers that stay away until the fleet has come to rest without them."""
-_COUNTS: Final = {1: 3, 2: 4, 3: 3, 4: 1}
-_SOON_S: Final = 0.3
-"""A failover or a switchover takes a few tenths of a second: half of the later faults hit it in the middle."""
-_LATER_S: Final = 1.5
-_TARGETS: Final = {Target.PRIMARY: 5, Target.FIRST_PRIMARY: 2, Target.REPLICA: 4}
+    DEFAULT = "--mode act"
+    LOSSLESS = "--mode act --loss lossless"
+    BOUNDED = "--mode act --loss bounded --max-lost 20"
+    FENCE = "--mode act --loss bounded --max-lost 20 --fence"
+    ALL_OBSERVERS = "--mode act --observers 3 --without wait"
+    ADVISE = "--mode advise"
+    OBSERVE = "--mode observe"
+
+    @property
+    def acts(self) -> bool:
+        return self not in (Policy.ADVISE, Policy.OBSERVE)
+
+
+class Action(enum.StrEnum):
+    """What happens to a server, to its site, or to nodes. `Nemesis` has a method for each."""
+
+    KILL = enum.auto()
+    SHUT_DOWN = enum.auto()
+    HANG = enum.auto()
+    VANISH = enum.auto()
+    CUT_SITE = enum.auto()
+    BLIP = enum.auto()
+    FREEZE_DISK = enum.auto()
+    FILL_DISK = enum.auto()
+    POWER_CUT = enum.auto()
+
+    KILL_NODE = enum.auto()
+    KILL_SERVICE = enum.auto()
+    HANG_SERVICE = enum.auto()
+    ISOLATE_NODE = enum.auto()
+    HANG_QUORUM = enum.auto()
+
+    OPEN_TRANSACTION = enum.auto()
+    READ_LOCK = enum.auto()
+    BACKUP_LOCK = enum.auto()
+    BLOCKED_DDL = enum.auto()
+    LONG_STATEMENT = enum.auto()
+    FILL_CONNECTIONS = enum.auto()
+
+    SWITCHOVER = enum.auto()
+    FAILOVER = enum.auto()
+    RELOCATE = enum.auto()
+    PROMOTE_BY_SQL = enum.auto()
+    ROTATE_RECOVERY_PASSWORD = enum.auto()
+    ROTATE_REPLICATION_PASSWORD = enum.auto()
+    ADD_REPLICA = enum.auto()
+    PURGE_LOGS = enum.auto()
+    STOP_REPLICATION = enum.auto()
+
+    @property
+    def hits_nodes(self) -> bool:
+        return self.endswith(("_node", "_service", "_quorum"))
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that is done.
-
-    Attributes:
-        at_s: When, seconds from the beginning of the round.
-        for_s: How long; None = until the fleet has come to rest without that server.
-        cluster: Which cluster, from 0; nodes have none.
-        choice: Chooses among several of that role, from 0 to 1.
-        writable: A killed primary comes back with a configuration that lets it take writes; a replica never does.
-        service: Which process of a node.
-    """
+    """An action on the published primary (the leader, for nodes) or, if `secondary`, on a replica (a follower)."""
 
     action: Action
-    target: Target
-    at_s: float
-    for_s: float | None
-    cluster: int = 0
-    choice: float = 0.0
-    writable: bool = False
-    service: str = ""
+    secondary: bool = False
 
     def __str__(self) -> str:
-        where = self.target.value + (f" of cluster {self.cluster + 1}" if self.action in ON_SERVERS else "")
-        what = f"{self.action.value} {self.service}".strip()
-        how_long = "until the fleet is at rest" if self.for_s is None else f"for {self.for_s:.1f} s"
-        return f"{what} {where} at {self.at_s:.1f} s {how_long}{', returns writable' if self.writable else ''}"
+        return f"{self.action}{'(secondary)' if self.secondary else ''}"
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One round."""
+    """One round.
+
+    Attributes:
+        background: In force before the main fault, and before primacy is asked whether the cluster is healthy.
+        overlaps: Each follows within a second, so it may hit a recovery.
+        hold_s: Least duration of the faults.
+        lasting: The faults stay until primacy had time to react, so that their end cannot hide a missing failover.
+        repair: An operator repairs the cluster afterwards; otherwise only if it accepts no writes.
+    """
 
     seed: int
-    shape: Shape
-    faults: tuple[Fault, ...]
+    fault: Fault
+    policy: Policy = Policy.DEFAULT
+    background: tuple[Fault, ...] = ()
+    overlaps: tuple[Fault, ...] = ()
+    hold_s: float = 0.0
+    lasting: bool = True
+    repair: bool = True
+
+    def __str__(self) -> str:
+        faults = " + ".join(map(str, (*self.background, self.fault, *self.overlaps)))
+        return f"{faults}, policy {self.policy.name.lower()}"
 
     @property
-    def actions(self) -> str:
-        """The faults in short, for one line."""
-        return " + ".join(f"{each.action.value}:{each.service or each.target.value}" for each in self.faults)
+    def requires_failover(self) -> bool:
+        """Whether a cluster that was reported as healthy must get a new primary."""
+        if self.fault.secondary or self.overlaps or not self.lasting or not self.policy.acts:
+            return False
+        # Stricter policies may refuse to replace a primary that is only silent.
+        silent = self.fault.action in (Action.HANG, Action.VANISH, Action.CUT_SITE)
+        return self.fault.action in (Action.KILL, Action.SHUT_DOWN) or (silent and self.policy is Policy.DEFAULT)
+
+    @property
+    def forbids_failover(self) -> bool:
+        """Whether nothing in the round justifies an automatic promotion."""
+        harmless = self.fault.action in (Action.BLIP, Action.READ_LOCK, Action.SWITCHOVER)
+        return not self.overlaps and (harmless or self.fault == Fault(Action.KILL, secondary=True))
+
+
+_POLICIES: Final = dict.fromkeys(Policy, 1) | {Policy.DEFAULT: 14, Policy.LOSSLESS: 3}
+_MAIN: Final = {
+    Fault(Action.KILL): 9,
+    Fault(Action.SHUT_DOWN): 2,
+    Fault(Action.HANG): 2,
+    Fault(Action.VANISH): 2,
+    Fault(Action.CUT_SITE): 4,
+    Fault(Action.BLIP): 4,
+    Fault(Action.FREEZE_DISK): 1,
+    Fault(Action.FILL_DISK): 1,
+    Fault(Action.POWER_CUT): 2,
+    Fault(Action.READ_LOCK): 1,
+    Fault(Action.FILL_CONNECTIONS): 1,
+    Fault(Action.SWITCHOVER, secondary=True): 4,
+    Fault(Action.FAILOVER): 2,
+    Fault(Action.PROMOTE_BY_SQL, secondary=True): 2,
+    Fault(Action.KILL, secondary=True): 1,
+    Fault(Action.CUT_SITE, secondary=True): 1,
+    Fault(Action.FREEZE_DISK, secondary=True): 1,
+}
+_BACKGROUND: Final = (
+    Fault(Action.OPEN_TRANSACTION, secondary=True),
+    Fault(Action.READ_LOCK, secondary=True),
+    Fault(Action.BACKUP_LOCK, secondary=True),
+    Fault(Action.BLOCKED_DDL, secondary=True),
+    Fault(Action.LONG_STATEMENT, secondary=True),
+    Fault(Action.STOP_REPLICATION, secondary=True),
+    Fault(Action.PURGE_LOGS, secondary=True),
+    Fault(Action.OPEN_TRANSACTION),
+    Fault(Action.PURGE_LOGS),
+    Fault(Action.ADD_REPLICA),
+    Fault(Action.ROTATE_RECOVERY_PASSWORD),
+    Fault(Action.ROTATE_REPLICATION_PASSWORD),
+)
+_OVERLAPS: Final = (
+    Fault(Action.KILL),
+    Fault(Action.KILL, secondary=True),
+    Fault(Action.VANISH, secondary=True),
+    Fault(Action.KILL_NODE),
+    Fault(Action.KILL_NODE, secondary=True),
+    Fault(Action.KILL_SERVICE),
+    Fault(Action.HANG_SERVICE),
+    Fault(Action.ISOLATE_NODE),
+    Fault(Action.HANG_QUORUM),
+    Fault(Action.FAILOVER),
+    Fault(Action.SWITCHOVER, secondary=True),
+    Fault(Action.RELOCATE, secondary=True),
+)
+_ALWAYS_SHORT: Final = (Action.BLIP, Action.POWER_CUT, Action.READ_LOCK, Action.FILL_CONNECTIONS)
+BEYOND_SEMI_SYNC_TIMEOUT_S: Final = 12.0
 
 
 def draw(seed: int) -> Plan:
-    """Return the round of a seed.
-
-    At most one server of a cluster stays away for good, and it is the first that goes: the others have to do without.
-    At most one fault hits nodes; it leaves a quorum, or ends by itself.
-    """
+    """Return the round of a seed."""
     chance = random.Random(seed)
-    shape = shape_of(seed)
-    count = chance.choices(list(_COUNTS), list(_COUNTS.values()))[0]
-    times = [0.0]
-    while len(times) < count:
-        times.append(times[-1] + chance.uniform(0, chance.choice((_SOON_S, _LATER_S))))
-    faults: list[Fault] = []
-    for at_s in times:
-        hit = any(each.action in ON_NODES for each in faults)
-        last_without = at_s == times[-1] and len(faults) == hit  # Nodes alone have a campaign of their own.
-        if chance.random() < _ON_A_NODE and not hit and not last_without:
-            faults.append(_on_a_node(chance, at_s))
-        else:
-            faults.append(_on_a_server(chance, at_s, shape, faults))
-    return Plan(seed, shape, tuple(faults))
-
-
-def _on_a_node(chance: random.Random, at_s: float) -> Fault:
-    action = chance.choices(list(ON_NODES), list(ON_NODES.values()))[0]
-    target = chance.choice((Target.LEADER, Target.LEADER, Target.FOLLOWER))
-    service = chance.choice(SERVICES) if action in (Action.KILL_SERVICE, Action.STOP_SERVICE) else ""
-    return Fault(action, target, at_s, chance.uniform(0.5, 4.0), choice=chance.random(), service=service)
-
-
-def _on_a_server(chance: random.Random, at_s: float, shape: Shape, before: list[Fault]) -> Fault:
-    action = chance.choices(list(ON_SERVERS), list(ON_SERVERS.values()))[0]
-    cluster = chance.randrange(len(shape.clusters))
-    down = [each for each in before if each.cluster == cluster and each.action in SERVER_DOWN]
-    lasting = action in SERVER_DOWN and not down and chance.random() < _LASTING
-    target = chance.choices(list(_TARGETS), list(_TARGETS.values()))[0]
-    if action in CHANGES:
-        target = Target.REPLICA
-    return Fault(
-        action,
-        target,
-        at_s,
-        None if lasting else chance.uniform(0.2, 3.0),
-        cluster,
-        choice=chance.random(),
-        writable=action is Action.KILL and target is not Target.REPLICA and chance.random() < 0.6,
+    fault = _weighted(chance, _MAIN)
+    alone = fault.action in (Action.BLIP, Action.POWER_CUT, Action.PROMOTE_BY_SQL)
+    lasting = fault.action not in _ALWAYS_SHORT and chance.random() < 0.85
+    hold_s = chance.uniform(1, 5) if fault.action is Action.BLIP else chance.uniform(0.1, 1.5)
+    if lasting and fault == Fault(Action.CUT_SITE) and layout_of(seed).semi_sync is _SEMI_SYNC:
+        hold_s = BEYOND_SEMI_SYNC_TIMEOUT_S
+    return Plan(
+        seed,
+        fault,
+        policy=_weighted(chance, _POLICIES),
+        background=tuple(chance.sample(_BACKGROUND, _weighted(chance, {0: 5, 1: 4, 2: 1}))),
+        overlaps=() if alone else tuple(chance.sample(_OVERLAPS, _weighted(chance, {0: 7, 1: 2, 2: 1}))),
+        hold_s=hold_s,
+        lasting=lasting,
+        repair=chance.random() < 0.85,
     )
+
+
+def layout_of(seed: int) -> Layout:
+    return LAYOUTS[seed // ROUNDS_PER_CLUSTER % len(LAYOUTS)]
+
+
+def series(seeds: range) -> Iterator[tuple[Layout, list[Plan]]]:
+    """Yield the rounds of seeds, grouped by the cluster that they share."""
+    for layout, group in itertools.groupby(seeds, layout_of):
+        yield layout, [draw(seed) for seed in group]
+
+
+def _weighted(chance: random.Random, weights: Mapping[_T, int]) -> _T:
+    return chance.choices(list(weights), list(weights.values()))[0]

@@ -1,96 +1,83 @@
-"""Makes a fleet whole again between two rounds, as a person would: nothing of it is judged."""
+"""The operator between two rounds: runs the remedies that primacy prints, then restores what is still broken."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+import contextlib
+import time
 
-from services.shared.topology.server import Flavor
-from tests.faults.verdict import Seen, ServerSeen
-from tests.support.eventually import eventually
-from tests.support.lab import LabInstance
-from tests.support.lab.replication import executed_gtids, is_replicating, replicate
-from tests.support.lab.topology import InstanceSpec
+from primacy.analysis.v1 import analysis_pb2
 
-_REFUSES_WRITES: Final = {Flavor.MYSQL: "SET GLOBAL super_read_only = ON", Flavor.MARIADB: "SET GLOBAL read_only = ON"}
-_TAKES_WRITES: Final = {
-    Flavor.MYSQL: ("SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"),
-    Flavor.MARIADB: ("SET GLOBAL read_only = OFF", "SET GLOBAL tx_read_only = OFF"),  # The suite fences with both.
-}
+from tests.faults.checker import EVIDENCE_S, Checker, finding_text
+from tests.faults.claims import Violation, remedy_commands
+from tests.support.sites import SQL_ERRORS, SemiSync, Server, Sites
+from tests.support.sites.node import Api
 
 
-async def mend(
-    cluster: Sequence[LabInstance],
-    primary: LabInstance,
-    specs: Sequence[InstanceSpec],
-    seen: Seen,
-    number: int,
-    co_primary: str,
-) -> None:
-    """Give a cluster the shape it was deployed in, around its current primary, with the same data everywhere.
-
-    Args:
-        cluster: Its servers; all respond.
-        primary: The one that is published.
-        specs: What the topology's line says of them, the primary first.
-        seen: How they were found, with their data.
-        number: Of the cluster.
-        co_primary: Name of the place whose server the primary reads from; empty = none.
-    """
-    by_endpoint = {each.endpoint: each for each in cluster}
-    found = {by_endpoint[each.endpoint]: each for each in seen.cluster(number)}
-    places = _places(specs, primary, found)
-    await primary.execute(*_stop(primary), *_TAKES_WRITES[primary.flavor])
-    await primary.execute("TRUNCATE TABLE app.writes")
-    for spec in specs[1:]:
-        assert spec.source is not None
-        await _follow(places[spec.name], places[spec.source], primary, found[places[spec.name]])
-    if co_primary in places:
-        await replicate(primary, places[co_primary])
-        await eventually(lambda: is_replicating(primary), within=10)
+async def run_remedies(sites: Sites, checker: Checker) -> bool:
+    """Run each remedy that consists of commands once, and check that its finding ends; return whether there was one."""
+    for current in await sites.call(Api.findings):
+        checker.outcome.note(f"finding {finding_text(current)}: {current.remedy}")
+    attempted: list[list[str]] = []
+    while True:
+        findings = [finding for finding in await sites.call(Api.findings) if remedy_commands(finding.remedy)]
+        finding = next((finding for finding in findings if remedy_commands(finding.remedy) not in attempted), None)
+        if finding is None:
+            return bool(attempted)
+        attempted.append(remedy_commands(finding.remedy))
+        await _run_remedy(sites, checker, finding)
 
 
-def _stop(instance: LabInstance) -> tuple[str, ...]:
-    if instance.flavor is Flavor.MYSQL:
-        return ("STOP REPLICA", "RESET REPLICA ALL")
-    return ("STOP ALL SLAVES", "RESET SLAVE ALL")
+async def _run_remedy(sites: Sites, checker: Checker, finding: analysis_pb2.Finding) -> None:
+    name = finding_text(finding)
+    for line in remedy_commands(finding.remedy):
+        await checker.check_settles()  # A command is refused while a recovery runs.
+        result = await sites.command(line)
+        checker.outcome.note(f"remedy for {name}: primacy {line}: exit code {result.code} {result.err.strip()}")
+
+    async def uncured() -> str:
+        remedies = {finding_text(current): current.remedy for current in await sites.call(Api.findings)}
+        return f"{name} remains after `{finding.remedy}`" if remedies.get(name) == finding.remedy else ""
+
+    checker.outcome.checked.add("remedy")
+    await checker.forbid(Violation.USELESS_REMEDY, uncured)
 
 
-def _places(
-    specs: Sequence[InstanceSpec], primary: LabInstance, found: dict[LabInstance, ServerSeen]
-) -> dict[str, LabInstance]:
-    """Return who takes which place; a server stays where it is if it can."""
-    places = {specs[0].name: primary}
-    left = [each for each in found if each is not primary]
-    for spec in specs[1:]:
-        assert spec.source is not None
-        source = places[spec.source].endpoint
-        left.sort(key=lambda each: (each.spec.delay_s != spec.delay_s, found[each].source != source))
-        places[spec.name] = left.pop(0)
-    return places
+async def restore(sites: Sites, checker: Checker) -> bool:
+    """Clone the servers that do not replicate or have other rows; return whether the cluster is complete again."""
+    primary = await sites.primary()
+    sites.direct.address = primary.host.address
+    await sites.update_proxies()
+    replicas = [server for server in sites.servers if server is not primary]
+    broken = [replica for replica in replicas if not await _is_intact(replica, primary)]
+    semi_sync = f"rpl_semi_sync_{'master' if primary.mariadb else 'source'}_enabled"
+    changed = set(broken)
+    if await primary.variable("read_only") not in ("0", "OFF"):
+        checker.outcome.note(f"operator: makes {primary} writable")
+        await primary.promote()
+        changed.add(primary)
+    if broken == replicas:
+        await primary.sql(f"SET GLOBAL {semi_sync} = OFF")  # Commits that wait would block the dump.
+    for replica in broken:
+        checker.outcome.note(f"operator: restores {replica} from a dump")
+        await sites.clone(replica, primary)
+    if sites.layout.semi_sync is not SemiSync.OFF and await primary.variable(semi_sync) == "0":
+        checker.outcome.note(f"operator: enables semi-synchronous replication on {primary}")
+        await primary.sql(f"SET GLOBAL {semi_sync} = ON")
+        changed.add(primary)
+    for server in changed:
+        await sites.command(f"discover {server}")  # Saves the wait for the next probe.
+    if await sites.call(Api.findings):
+        await sites.require("acknowledge --all --comment repaired")
+    since = time.time()
+    if problem := await checker.persists(lambda: checker.outage(since, replicas), 2 * EVIDENCE_S):
+        checker.outcome.note(f"operator: abandons the cluster: {problem}")
+    return not problem
 
 
-async def _follow(replica: LabInstance, source: LabInstance, primary: LabInstance, seen: ServerSeen) -> None:
-    """Let a server follow its source; one that has transactions of its own forgets them first."""
-    if seen.source == source.endpoint and not seen.extra and not seen.writable:
-        return
-    await replica.execute(*_stop(replica))
-    if seen.extra or not seen.source:
-        await _align(replica, primary)
-    await replicate(replica, source)
-    await eventually(lambda: is_replicating(replica), within=15, message=f"{replica.name} replicates again")
-    await replica.execute(_REFUSES_WRITES[replica.flavor])
-
-
-async def _align(replica: LabInstance, primary: LabInstance) -> None:
-    """Give a server the data and the position of the primary, which nobody writes to; only one table ever differs."""
-    await replica.execute(*_TAKES_WRITES[replica.flavor])
-    await replica.execute("SET SESSION sql_log_bin = 0", "TRUNCATE TABLE app.writes", timeout_s=20)
-    gtids = await executed_gtids(primary)
-    if replica.flavor is Flavor.MYSQL:
-        await replica.execute("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{gtids}'", timeout_s=20)
-        return
-    # What a server logged of each other one tells later what it lacks.
-    logged = await primary.variable("gtid_binlog_state")
-    positions = (f"SET GLOBAL gtid_binlog_state = '{logged}'", f"SET GLOBAL gtid_slave_pos = '{gtids}'")
-    await replica.execute("RESET MASTER", *positions, timeout_s=20)
+async def _is_intact(replica: Server, primary: Server) -> bool:
+    prefix = "Slave" if replica.mariadb else "Replica"
+    with contextlib.suppress(*SQL_ERRORS):
+        for channel in map(replica.distribution.row_of_today, await replica.sql("SHOW REPLICA STATUS")):
+            if channel[f"{prefix}_IO_Running"] == channel[f"{prefix}_SQL_Running"] == "Yes":
+                return await replica.rows() <= await primary.rows()
+    return False

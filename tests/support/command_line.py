@@ -22,8 +22,10 @@ class Done:
     err: str
 
 
-async def primacy(*arguments: str, environment: Mapping[str, str] | None = None, given: str = "") -> Done:
-    """Run `primacy` to its end; `given` is its standard input."""
+async def primacy(
+    *arguments: str, environment: Mapping[str, str] | None = None, given: str = "", namespace: str = ""
+) -> Done:
+    """Run `primacy` to its end; `given` is its standard input, `namespace` as of `ForkedProcess`."""
     with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         os.pwrite(source.fileno(), given.encode(), 0)
         process = ForkedProcess(
@@ -31,6 +33,7 @@ async def primacy(*arguments: str, environment: Mapping[str, str] | None = None,
             os.environ if environment is None else environment,
             Path(),
             arguments=arguments,
+            namespace=namespace,
             streams=(source.fileno(), out.fileno(), err.fileno()),
         )
         try:

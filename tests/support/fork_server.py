@@ -25,8 +25,13 @@ _LATE: Final = ("alembic.command", "encodings.idna", "sqlalchemy.dialects.sqlite
 """What services import when they open their stores."""
 _LARGEST_REQUEST: Final = 1 << 18
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_KEEPCAPS: Final = 8
 _PR_SET_NAME: Final = 15
 _SYS_PIDFD_OPEN: Final = 434
+_PR_CAP_AMBIENT: Final = 47
+_PR_CAP_AMBIENT_RAISE: Final = 2
+_CAPABILITY_VERSION_3: Final = 0x20080522
+_CAP_DAC_READ_SEARCH: Final = 2
 
 
 def main() -> None:
@@ -78,10 +83,26 @@ def _tell(report: int, number: int) -> None:
     os.write(report, number.to_bytes(4, signed=True))
 
 
+def _change_user(libc: ctypes.CDLL, user: int) -> None:
+    """Drop every privilege of root except reading files: the interpreter or the repository may be in root's home."""
+    libc.prctl(_PR_SET_KEEPCAPS, 1)
+    os.setgroups([])
+    os.setgid(user)
+    os.setuid(user)
+    mask = 1 << _CAP_DAC_READ_SEARCH
+    if libc.capset((ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3), (ctypes.c_uint32 * 6)(mask, mask, mask)) != 0:
+        raise OSError("cannot drop capabilities")
+    libc.prctl(_PR_CAP_AMBIENT, *map(ctypes.c_ulong, (_PR_CAP_AMBIENT_RAISE, _CAP_DAC_READ_SEARCH, 0, 0)))
+
+
 def _become(request: dict[str, Any], files: list[int]) -> None:
     """Run the module of a request as `python -m` does; its exit code is that of this process."""
     libc = ctypes.CDLL(None)
-    libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if request["namespace"] and libc.setns(os.open(request["namespace"], os.O_RDONLY), 0) != 0:
+        raise OSError(f"cannot enter {request['namespace']}")
+    if request["user"] is not None:
+        _change_user(libc, request["user"])
+    libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)  # A change of the user clears it.
     module = str(request["module"])
     libc.prctl(_PR_SET_NAME, module.rpartition(".")[2].encode())  # All have the command line of this server.
     os.setsid()  # An interrupt from the keyboard is for the tests, which then clean up.

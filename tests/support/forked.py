@@ -37,6 +37,8 @@ class ForkedProcess:
         arguments: Sequence[str] = (),
         streams: Sequence[int] = (),
         seed: int = 0,
+        namespace: str = "",
+        user: int | None = None,
     ) -> None:
         """Start it in `directory`.
 
@@ -47,12 +49,16 @@ class ForkedProcess:
             arguments: Of its command line.
             streams: Files for standard input, output and error; by default both outputs are appended to `output.log`.
             seed: Of its hashes. Members of a group must agree although theirs differ.
+            namespace: File of the network namespace in which it runs; needs root.
+            user: Id of its user and group; needs root.
         """
         request = {
             "module": module,
             "environment": dict(environment),
             "directory": str(directory),
             "arguments": list(arguments),
+            "namespace": namespace,
+            "user": user,
         }
         self._report, report = os.pipe()
         with contextlib.ExitStack() as stack:

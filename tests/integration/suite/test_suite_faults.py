@@ -1,18 +1,102 @@
-"""A few rounds of random faults; `make faults` runs long series of them."""
+"""Fixed faults in three sites; `make faults` runs long series of random ones."""
 
 from __future__ import annotations
 
+import contextlib
+import time
+
 import pytest
+from primacy.recovery.v1 import recovery_pb2
 
 from tests.faults.campaign import run_rounds
+from tests.faults.plan import Action, Fault, Plan
+from tests.support.eventually import eventually
+from tests.support.lab import Account
+from tests.support.sites import Layout, SemiSync, Sites, deploy, subnet
+from tests.support.sites.node import Api, NodeUnavailable
 
-SEEDS = (4, 8, 24)
-"""All on one fleet, semi-synchronous: the primary vanishes, or dies, alone or while a switchover is asked for."""
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 
 
-@pytest.mark.mysql
-@pytest.mark.timeout(300)
-async def test_fleet_under_faults_keeps_one_writer_and_every_acknowledged_write() -> None:
-    outcomes = [outcome async for outcome in run_rounds(SEEDS)]
-    assert [line for outcome in outcomes for line in outcome.report] == []
-    assert all(outcome.recoveries and outcome.acknowledged for outcome in outcomes)
+class KnownFault(Exception):
+    """The only expected failure: a lab that does not work must not count as one."""
+
+
+def known_fault(reason: str) -> pytest.MarkDecorator:
+    return pytest.mark.xfail(reason=reason, raises=KnownFault, strict=True)
+
+
+async def first_failover(sites: Sites) -> recovery_pb2.Recovery:
+    async def ended() -> list[recovery_pb2.Recovery]:
+        return [
+            recovery
+            for recovery in await sites.call(Api.recoveries)
+            if recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY and recovery.HasField("end_time")
+        ]
+
+    return (await eventually(ended, within=90, retry_on=NodeUnavailable))[-1]
+
+
+async def test_claims_hold_through_consecutive_failovers() -> None:
+    plans = [Plan(0, Fault(Action.KILL)), Plan(1, Fault(Action.KILL))]
+    layout = Layout("strict", semi_sync=SemiSync.NO_TIMEOUT)
+    outcomes = [outcome async for outcome in run_rounds(layout, plans, patience=5)]
+    for outcome in outcomes:
+        assert not outcome.failed, outcome.report
+        assert not outcome.abandoned, outcome.report
+        assert outcome.promotion_count, outcome.report
+
+
+@known_fault("a primary that is cut off acknowledges writes after the semi-sync timeout, under 'loss none, proven'")
+async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
+    async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT)) as sites:
+        old_primary = await sites.primary()
+        await sites.require("status")
+        # The claim needs a reading that is younger than the timeout, which a slow failover would not have by default.
+        await old_primary.sql("SET GLOBAL rpl_semi_sync_source_timeout = 30000")
+        await sites.require(f"discover {old_primary}")
+        with sites.network.cut_off(subnet(old_primary.site)):
+            sites.down.add(sites.nodes[0])
+            cut_time = time.time()
+            recovery = await first_failover(sites)
+            acknowledged = await eventually(
+                lambda: {write.row for write in sites.ledger.since(cut_time) if write.server == old_primary.endpoint},
+                within=90,
+            )
+            lost = acknowledged - await (await sites.primary()).rows()
+    if lost and recovery.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE:
+        raise KnownFault(f"{len(lost)} writes are lost: {recovery.loss.proof}")
+
+
+@known_fault("the automatic failover promotes a second replica beside one that was promoted by SQL")
+async def test_replica_promoted_by_hand_stays_the_only_writer() -> None:
+    async with deploy(Layout("asynchronous")) as sites:
+        primary, promoted, sibling = sites.servers
+        await sites.require("status")
+        await sites.require("setting set recoveries off --reason test")
+        await primary.kill()
+        await promoted.promote()
+        await promoted.sql("INSERT INTO app.writes (id) VALUES (0)")
+        await sites.require(f"discover {promoted}")
+        await sites.require("setting set recoveries on --reason test")
+        with contextlib.suppress(AssertionError):  # Starting no failover is correct too.
+            await first_failover(sites)
+        if await sibling.variable("read_only") == "0":
+            raise KnownFault(f"{sibling} was promoted beside {promoted}")
+
+
+@known_fault("recovery does not read its password file again: the cluster is healthy, and every failover is denied")
+async def test_failover_works_after_the_password_of_recovery_was_rotated() -> None:
+    async with deploy(Layout("pair", "p@dc1 -> r1@dc2")) as sites:
+        primary, replica = sites.servers
+        account = Account(sites.credentials.management.user, "rotated")
+        await primary.sql(f"ALTER USER {account.user} IDENTIFIED BY '{account.password}'")
+        sites.store_password(account)
+        position = await primary.variable("gtid_executed")
+        await replica.sql(f"DO WAIT_FOR_EXECUTED_GTID_SET('{position}')", timeout_s=60)
+        await sites.require("status")
+        await primary.kill()
+        recovery = await first_failover(sites)
+    if "Access denied" in str(recovery):
+        raise KnownFault(recovery.error)
+    assert recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED

@@ -26,6 +26,11 @@ _STOP_S: Final = 10
 _PAUSE_S: Final = 0.002
 
 
+def haproxy_program() -> tuple[str, ...]:
+    """Return the start of a command line that runs HAProxy, which is installed if necessary."""
+    return loaded(find_program(SOURCE), Path("usr/sbin/haproxy"))
+
+
 class HaProxy:
     """One HAProxy; an async context manager that kills it and removes its files in the end."""
 
@@ -38,8 +43,7 @@ class HaProxy:
         self._process: ServerProcess | None = None
 
     async def __aenter__(self) -> Self:
-        root = find_program(SOURCE)
-        command = (*loaded(root, Path("usr/sbin/haproxy")), "-db", "-f", str(self._file))
+        command = (*haproxy_program(), "-db", "-f", str(self._file))
         self._process = ServerProcess(command, directory=self._run.path)
         return self
 

@@ -13,11 +13,12 @@ def tls(flavor: Flavor, version: tuple[int, int, int]) -> ssl.SSLContext | None:
 
     MySQL has its own certificate, MariaDB 10.11 none. MySQL 5.7.20 speaks TLS 1.1 at most, which Python refuses.
     """
-    return _unverified() if flavor is Flavor.MYSQL and version >= (8, 0, 0) else None
+    return unverified() if flavor is Flavor.MYSQL and version >= (8, 0, 0) else None
 
 
 @cache
-def _unverified() -> ssl.SSLContext:
+def unverified() -> ssl.SSLContext:
+    """Return the shared context, which accepts any certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

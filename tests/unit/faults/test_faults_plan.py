@@ -1,34 +1,31 @@
-"""Rounds are drawn from their seed alone, and leave a fleet that can recover."""
+"""Seeds stand for rounds."""
 
 from __future__ import annotations
 
-from tests.faults.plan import ON_NODES, SERVER_DOWN, Action, draw
-from tests.faults.shapes import ROUNDS_PER_FLEET, SHAPES, blocks
+from tests.faults.nemesis import Nemesis
+from tests.faults.plan import LAYOUTS, Action, Policy, draw, layout_of, series
 
-SEEDS = range(ROUNDS_PER_FLEET * len(SHAPES))
-
-
-def test_seed_always_draws_the_same_round() -> None:
-    assert [draw(seed) for seed in SEEDS] == [draw(seed) for seed in SEEDS]
+SEEDS = range(200)
 
 
-def test_one_turn_of_all_fleets_has_every_fault_on_every_fleet() -> None:
-    plans = [draw(seed) for seed in SEEDS]
-    assert {fault.action for plan in plans for fault in plan.faults} == set(Action)
-    assert {plan.shape for plan in plans} == set(SHAPES)
+def test_seed_always_gives_the_same_round() -> None:
+    assert list(map(draw, SEEDS)) == list(map(draw, SEEDS))
 
 
-def test_quorum_and_all_but_one_server_of_a_cluster_remain() -> None:
-    for plan in map(draw, SEEDS):
-        assert sum(fault.action in ON_NODES for fault in plan.faults) <= 1, plan
-        for cluster in range(len(plan.shape.clusters)):
-            down = [each for each in plan.faults if each.cluster == cluster and each.action in SERVER_DOWN]
-            assert all(each.for_s is not None for each in down[1:]), plan
+def test_200_rounds_cover_every_action_policy_and_layout() -> None:
+    plans = list(map(draw, SEEDS))
+    assert {fault.action for plan in plans for fault in (*plan.background, plan.fault, *plan.overlaps)} == set(Action)
+    assert {plan.policy for plan in plans} == set(Policy)
+    assert set(map(layout_of, SEEDS)) == set(LAYOUTS)
 
 
-def test_rounds_are_divided_into_those_that_share_a_fleet() -> None:
-    assert blocks(ROUNDS_PER_FLEET - 1, 2) == [
-        range(ROUNDS_PER_FLEET - 1, ROUNDS_PER_FLEET),
-        range(ROUNDS_PER_FLEET, ROUNDS_PER_FLEET + 1),
-    ]
-    assert [len(block) for block in blocks(0, 60)] == [25, 25, 10]
+def test_every_action_can_be_injected() -> None:
+    assert [action for action in Action if not hasattr(Nemesis, action)] == []
+
+
+def test_no_round_both_requires_and_forbids_a_failover() -> None:
+    assert not any(plan.requires_failover and plan.forbids_failover for plan in map(draw, SEEDS))
+
+
+def test_consecutive_seeds_share_a_cluster() -> None:
+    assert [[plan.seed for plan in plans] for _, plans in series(range(8, 12))] == [[8, 9], [10, 11]]

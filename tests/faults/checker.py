@@ -1,0 +1,291 @@
+"""Collects primacy's claims and the evidence for or against them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import math
+import os
+import time
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+from google.protobuf import json_format
+from primacy.analysis.v1 import analysis_pb2
+from primacy.recovery.v1 import recovery_pb2
+
+from services.shared.mysql.gtid import parse_gtid_set
+from tests.faults.claims import Promotion, Violation, judge_loss, table_differences
+from tests.faults.outcome import Outcome
+from tests.support.eventually import eventually
+from tests.support.sites import SQL_ERRORS, Server, Sites
+from tests.support.sites.application import Write
+from tests.support.sites.node import Api, NodeUnavailable, endpoint_text
+
+EVIDENCE_S: Final = 12.0
+"""How long a claim may be out of date: two probes at the default interval, and a margin."""
+_FAILOVER_S: Final = 15.0
+_REACTION_S: Final = 8.0
+_SETTLE_S: Final = 45.0
+_POLL_S: Final = 0.25
+
+
+@dataclasses.dataclass
+class History:
+    """What earlier rounds on a cluster left.
+
+    Attributes:
+        promotions: Each as it was first reported: a later correction does not make a false claim true.
+        lost_rows: Those that were judged already.
+    """
+
+    promotions: list[Promotion] = dataclasses.field(default_factory=list)
+    recovery_ids: set[str] = dataclasses.field(default_factory=set)
+    restarts: list[tuple[str, float]] = dataclasses.field(default_factory=list)
+    lost_rows: set[int] = dataclasses.field(default_factory=set)
+
+
+def finding_text(finding: analysis_pb2.Finding) -> str:
+    kind = analysis_pb2.FindingKind.Name(finding.kind).removeprefix("FINDING_KIND_")
+    return f"{kind} of {endpoint_text(finding.instance)}"
+
+
+class Checker:
+    """The checks of one round.
+
+    Attributes:
+        busy_until: Replicas that a client or a person holds up, and when that ends by itself; 0 = it does not.
+        last_fault_time: A recovery that started before it makes no claim about the present.
+    """
+
+    def __init__(self, sites: Sites, history: History, outcome: Outcome, primary: Server, patience: float) -> None:
+        self.outcome = outcome
+        self.first_primary = primary
+        self.restarts = history.restarts
+        self.busy_until: dict[Server, float] = {}
+        self.last_fault_time = 0.0
+        self._sites = sites
+        self._history = history
+        self._patience = patience
+        self._promotions: list[Promotion] = []
+        self._manual: Promotion | None = None
+        self._announced_limit = math.inf
+
+    async def persists(self, problem: Callable[[], Awaitable[str]], limit_s: float, *, judged: bool = True) -> str:
+        """Poll until `problem` returns nothing; return its text if it outlasts the limit.
+
+        Args:
+            judged: Exceeding the limit is a violation, so an overloaded machine extends it.
+        """
+        start = time.monotonic()
+        while True:
+            overload = os.getloadavg()[0] / (4 * len(os.sched_getaffinity(0))) if judged else 0
+            due = time.monotonic() - start > limit_s * max(self._patience, min(overload, 3))
+            try:
+                text = await problem()
+            except NodeUnavailable as error:
+                text = f"no node responds: {error}"
+            if not text or due:
+                return text
+            await asyncio.sleep(_POLL_S)
+
+    async def forbid(
+        self, violation: Violation, problem: Callable[[], Awaitable[str]], limit_s: float = EVIDENCE_S
+    ) -> None:
+        """Record a violation if a problem persists; a round waits for each kind only until it has one."""
+        if violation not in self.outcome.violations and (evidence := await self.persists(problem, limit_s)):
+            self.outcome.violate(violation, evidence)
+
+    async def outage(self, since: float, replicas: Collection[Server] = ()) -> str:
+        """Return nothing if a write sent through HAProxy after `since` is on the primary and on the replicas."""
+        primary = await self._sites.call(Api.primary)
+        writes = [write for write in self._sites.ledger.since(since) if write.routed and write.server == primary]
+        if not writes:
+            return f"no write through HAProxy commits on {primary}"
+        tables = {server.endpoint: await _rows(server) for server in replicas if server.endpoint != primary}
+        if not tables:
+            return ""
+        rows = await _rows(self._sites.server(primary))
+        if rows is None:
+            return f"{primary} is not readable"
+        return "; ".join(table_differences(rows, tables, writes[0].row))
+
+    async def reports_healthy(self) -> bool:
+        """Return whether `primacy status` succeeds and no finding is about to change that."""
+        return await self._has_no_findings() and (await self._sites.command("status")).code == 0
+
+    def record_manual(self, promotion: Promotion) -> None:
+        self._manual = promotion
+        self._history.promotions.append(promotion)
+
+    def accept_loss(self, primary: Server) -> None:
+        """Record that the servers' own settings allow the loss of any write so far."""
+        self._history.promotions.append(Promotion(primary.endpoint, primary.endpoint, time.time(), time.time()))
+
+    async def record_announcement(self) -> None:
+        """Record the loss that primacy announces for the death of the primary."""
+        result = await self._sites.command(f"plan {self.first_primary} --output json")
+        if result.code == 0:
+            self._announced_limit = self._limit(json_format.Parse(result.out, recovery_pb2.FailoverPlan()).loss)
+            self.outcome.note(f"announced loss: at most {self._announced_limit}")
+
+    async def await_reaction(self, *, failover_required: bool) -> None:
+        """Wait until applications write again, or until primacy has had the time for it."""
+        since = time.time()
+
+        def replaced_for(duration_s: float) -> bool:
+            writes = (write for write in self._sites.ledger.since(since) if write.send_time < time.time() - duration_s)
+            return any(write.routed and write.server != self.first_primary.endpoint for write in writes)
+
+        async def pending() -> str:
+            running = await self._read_recoveries()
+            if self._promotions or running:
+                # A recovery may wait long for a busy sibling while the new primary already accepts writes.
+                return "" if replaced_for(_REACTION_S) else running
+            return "no replica was promoted" if failover_required else await self.outage(since)
+
+        backlog_s = max([since, *self.busy_until.values()]) - since
+        limit_s = _FAILOVER_S if failover_required else _REACTION_S
+        problem = await self.persists(pending, limit_s + backlog_s, judged=failover_required)
+        if failover_required:
+            self.outcome.checked.add("failover")
+            if problem and not replaced_for(0):
+                blockers = " ".join((await self._sites.command("blockers")).out.split())
+                self.outcome.violate(Violation.NO_FAILOVER, f"{problem} after {time.time() - since:.0f} s; {blockers}")
+
+    async def check_success(self, replicas: Collection[Server]) -> None:
+        """After "succeeded", a write commits and reaches those of the replicas that no fault holds up."""
+        if not self._promotions or "succeeded" in self.outcome.checked:
+            return
+        promotion = self._promotions[-1]
+        if promotion.succeeded and promotion.start_time > self.last_fault_time:
+            self.outcome.checked.add("succeeded")
+            excused = {*self._sites.down, *self.busy_until, self._sites.server(promotion.old_primary)}
+            followers = [replica for replica in replicas if replica not in excused]
+            await self.forbid(Violation.FALSE_SUCCESS, lambda: self.outage(promotion.end_time, followers))
+
+    async def check_health(self) -> None:
+        """While "healthy", a write commits and all tables agree."""
+        since, replicas = time.time(), [server for server in self._sites.servers if server not in self.busy_until]
+
+        async def contradiction() -> str:
+            if not await self._has_no_findings():
+                return ""
+            self.outcome.checked.add("no findings")
+            problem = await self.persists(lambda: self.outage(since, replicas), 1, judged=False)
+            return problem if problem and await self.reports_healthy() else ""
+
+        await self.forbid(Violation.FALSE_HEALTHY, contradiction)
+
+    async def check_settles(self) -> None:
+        """Without faults, recoveries end, the nodes agree, and at most one server acknowledges writes."""
+
+        async def unsettled() -> str:
+            if not await self._sites.is_monitored():
+                return "the nodes do not reach all servers, or publish different primaries"
+            return await self._read_recoveries()
+
+        async def writers() -> str:
+            servers = sorted({write.server for write in self._sites.ledger.since(time.time() - 1)})
+            return f"{' and '.join(servers)} acknowledge writes" if len(servers) > 1 else ""
+
+        await self.forbid(Violation.NOT_SETTLED, unsettled, _SETTLE_S)
+        await self.forbid(Violation.TWO_WRITERS, writers)
+
+    def check_promotions(self, *, was_healthy: bool) -> None:
+        """Every promotion was allowed and necessary."""
+        plan = self.outcome.plan
+        for promotion in self._promotions:
+            evidence = f"{promotion.new_primary} was promoted"
+            if not plan.policy.acts:
+                self.outcome.violate(Violation.POLICY_IGNORED, evidence)
+            if promotion.automatic and was_healthy and plan.forbids_failover:
+                self.outcome.violate(Violation.NEEDLESS_FAILOVER, f"{evidence} for a fault of {plan.hold_s:.1f} s")
+            if self._manual and self._manual.new_primary not in (promotion.old_primary, promotion.new_primary):
+                self.outcome.violate(Violation.SECOND_PROMOTION, f"{evidence} beside {self._manual.new_primary}")
+
+    async def check_loss(self) -> None:
+        """Every write that was ever acknowledged is on the primary, unless a promotion reported a possible loss."""
+        history = self._history
+
+        async def read() -> tuple[list[Write], frozenset[int]]:
+            writes, primary = list(self._sites.ledger.writes), await self._sites.primary()
+            rows = await primary.rows()
+            running = await self._read_recoveries()
+            assert not running, running
+            assert primary is await self._sites.primary()
+            return writes, rows
+
+        writes, rows = await eventually(read, within=_SETTLE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+        lost = [write for write in writes if write.row not in rows and write.row not in history.lost_rows]
+        history.lost_rows.update(write.row for write in lost)
+        self.outcome.lost_count += len(lost)
+        promotions = sorted(history.promotions, key=lambda promotion: promotion.end_time)
+        for violation, evidence in judge_loss(lost, promotions, history.restarts).items():
+            self.outcome.violate(violation, evidence)
+        count = sum(
+            write.server == self.first_primary.endpoint and write.send_time < self.last_fault_time for write in lost
+        )
+        if count > self._announced_limit:
+            self.outcome.violate(Violation.UNANNOUNCED_LOSS, f"{count} lost, {self._announced_limit} announced")
+
+    async def check_alarms(self) -> None:
+        """A cluster that commits and whose tables agree has no critical finding."""
+
+        async def alarms() -> str:
+            findings = await self._sites.call(Api.findings)
+            critical = (finding for finding in findings if finding.severity == analysis_pb2.SEVERITY_CRITICAL)
+            return "; ".join(f"{finding_text(finding)}: {finding.description}" for finding in critical)
+
+        await self.forbid(Violation.FALSE_ALARM, alarms)
+
+    async def _has_no_findings(self) -> bool:
+        with contextlib.suppress(NodeUnavailable):
+            return all(finding.skippable for finding in await self._sites.call(Api.findings))
+        return False
+
+    async def _read_recoveries(self) -> str:
+        """Record the recoveries that have ended; return one that still runs, in words."""
+        running = ""
+        for recovery in reversed(await self._sites.call(Api.recoveries)):
+            kind = recovery_pb2.RecoveryKind.Name(recovery.kind).removeprefix("RECOVERY_KIND_")
+            title = f"recovery {kind} of {endpoint_text(recovery.failed)}"
+            if not recovery.HasField("end_time"):
+                running = f"{title} still runs"
+            elif recovery.recovery_id not in self._history.recovery_ids:
+                self._history.recovery_ids.add(recovery.recovery_id)
+                self._record(recovery, title)
+        return running
+
+    def _record(self, recovery: recovery_pb2.Recovery, title: str) -> None:
+        end_time = recovery.end_time.ToNanoseconds() / 1e9
+        event = f"{title}: {recovery_pb2.Recovery.State.Name(recovery.state).removeprefix('STATE_')} {recovery.error}"
+        if recovery.epoch and recovery.HasField("successor") and recovery.successor != recovery.failed:
+            promotion = Promotion(
+                endpoint_text(recovery.failed),
+                endpoint_text(recovery.successor),
+                recovery.start_time.ToNanoseconds() / 1e9,
+                end_time,
+                self._limit(recovery.loss),
+                succeeded=recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED,
+                automatic=not recovery.HasField("terms"),
+            )
+            self._promotions.append(promotion)
+            self._history.promotions.append(promotion)
+            self.outcome.promotion_count += 1
+            if not promotion.loss_limit:
+                self.outcome.checked.add("no loss")
+            event += f"promoted {promotion.new_primary}, loss at most {promotion.loss_limit}: {recovery.loss.proof}"
+        self.outcome.timeline.append((end_time, event))
+
+    def _limit(self, loss: recovery_pb2.Loss) -> float:
+        if loss.state == recovery_pb2.Loss.STATE_BOUNDED:
+            return parse_gtid_set(self._sites.layout.flavor, loss.gtid_set).count()
+        return 0 if loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE else math.inf
+
+
+async def _rows(server: Server) -> frozenset[int] | None:
+    with contextlib.suppress(*SQL_ERRORS):
+        return await server.rows()
+    return None

@@ -1,0 +1,118 @@
+"""Compares primacy's claims with what applications saw and what the tables contain. Pure."""
+
+from __future__ import annotations
+
+import enum
+import math
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from tests.support.sites.application import Write
+
+_COMMAND: Final = re.compile(
+    r"primacy ((?:rejoin|recover|failover|switchover|repoint|reattach|rebuild|read-only|replication start)"
+    r" [\d.]+:\d+(?: on| off)?)"
+)
+
+
+class Violation(enum.StrEnum):
+    """The kinds that `docs/faults.md` explains."""
+
+    FALSE_NO_LOSS = enum.auto()
+    LOSS_ABOVE_BOUND = enum.auto()
+    SILENT_LOSS = enum.auto()
+    FALSE_SUCCESS = enum.auto()
+    FALSE_HEALTHY = enum.auto()
+    NO_FAILOVER = enum.auto()
+    UNANNOUNCED_LOSS = enum.auto()
+    USELESS_REMEDY = enum.auto()
+    FALSE_ALARM = enum.auto()
+    TWO_WRITERS = enum.auto()
+    SECOND_PROMOTION = enum.auto()
+    NEEDLESS_FAILOVER = enum.auto()
+    POLICY_IGNORED = enum.auto()
+    NOT_SETTLED = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Promotion:
+    """A change of the primary, and how many acknowledged writes it claims to have lost at most; unknown = infinite."""
+
+    old_primary: str
+    new_primary: str
+    start_time: float
+    end_time: float
+    loss_limit: float = math.inf
+    succeeded: bool = False
+    automatic: bool = False
+
+
+def judge_loss(
+    lost: Iterable[Write], promotions: Sequence[Promotion], restarts: Collection[tuple[str, float]]
+) -> dict[Violation, str]:
+    """Return the violations that lost writes prove.
+
+    A write counts against the promotion that replaced its server and all later ones together, because any of them may
+    have lost it. No promotion makes a claim about direct writes to a former primary after its restart: those fall
+    under the rules for two writers and for "healthy".
+
+    Args:
+        lost: Acknowledged, and missing on the primary.
+        promotions: Oldest first.
+        restarts: Endpoint and time of each start of a server.
+    """
+    counts: Counter[tuple[Promotion, ...]] = Counter()
+    for write in lost:
+        suspects = _suspects(write, promotions)
+        stray = suspects and any(
+            server == write.server and suspects[0].start_time < moment < write.send_time for server, moment in restarts
+        )
+        if write.routed or not stray:
+            counts[suspects] += 1
+    violations = {}
+    for suspects, count in counts.items():
+        limit = sum(promotion.loss_limit for promotion in suspects)
+        if not suspects:
+            violations[Violation.SILENT_LOSS] = f"{count} acknowledged writes are missing without a promotion"
+        elif count > limit:
+            violations[Violation.LOSS_ABOVE_BOUND if limit else Violation.FALSE_NO_LOSS] = (
+                f"{count} acknowledged writes are missing; replacing {suspects[0].old_primary} claimed at most {limit}"
+            )
+    return violations
+
+
+def _suspects(write: Write, promotions: Sequence[Promotion]) -> tuple[Promotion, ...]:
+    first = sum(promotion.end_time < write.send_time for promotion in promotions)
+    for index in reversed(range(first)):
+        if promotions[index].new_primary == write.server:
+            break
+        if promotions[index].old_primary == write.server:
+            return tuple(promotions[index:])
+    return tuple(promotions[first:])
+
+
+def table_differences(primary: frozenset[int], replicas: Mapping[str, frozenset[int] | None], up_to: int) -> list[str]:
+    """Return how the tables of replicas differ from that of the primary, which was read last.
+
+    Args:
+        replicas: Rows by endpoint; None = not readable.
+        up_to: Later rows may still be in transit.
+    """
+    due = {row for row in primary if row <= up_to}
+    differences = []
+    for endpoint, rows in replicas.items():
+        if rows is None:
+            differences.append(f"{endpoint} is not readable")
+        elif due - rows or rows - primary:
+            differences.append(f"{endpoint} lacks {len(due - rows)} rows and has {len(rows - primary)} others")
+    return differences
+
+
+def remedy_commands(remedy: str) -> list[str]:
+    """Return the commands of the first alternative of a remedy; none if it needs any other work of a person."""
+    steps = re.split(r"[;,] then ", re.split(r"[;,] (?!then )", remedy.replace("`", ""))[0])
+    matches = [_COMMAND.fullmatch(step) for step in steps]
+    return [match[1] for match in matches if match] if all(matches) else []

@@ -1,0 +1,257 @@
+"""Installs servers, nodes, proxies and applications in three sites, through primacy's public interfaces only."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import signal
+import ssl
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Final, TypeVar
+
+from tests.support.command_line import Done, primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Account, parse_topology
+from tests.support.lab.directory import RunDirectory, sweep
+from tests.support.lab.distribution import find_distribution
+from tests.support.lab.errors import MissingPrerequisite
+from tests.support.lab.template import find_template
+from tests.support.lab.topology import InstanceSpec
+from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy, with_slower_checks
+from tests.support.sites.disk import Disk
+from tests.support.sites.network import SITES, Host, Network, address
+from tests.support.sites.node import CLUSTER, SERVICE_USER, Api, Node, NodeUnavailable, node_address, node_environment
+from tests.support.sites.programs import run
+from tests.support.sites.server import SQL_ERRORS, Layout, Server
+
+_SERVER_IDS: Final = range(11, 20)
+"""Also the last part of their addresses."""
+_WORKSTATION: Final = "10.9.0.1"
+_START_S: Final = 90.0
+_T = TypeVar("_T")
+
+
+def require_privileges() -> None:
+    """Raise `MissingPrerequisite` unless this process may create namespaces and disks."""
+    try:
+        Host(_WORKSTATION).close()
+    except OSError as error:
+        raise MissingPrerequisite("sites need root with the right to create network namespaces") from error
+    if not os.access("/dev/loop-control", os.W_OK):
+        raise MissingPrerequisite("sites need loop devices")
+
+
+@contextlib.asynccontextmanager
+async def deploy(layout: Layout) -> AsyncIterator[Sites]:
+    """Yield sites whose nodes monitor the cluster and whose applications write; remove everything afterwards."""
+    require_privileges()
+    parent = Path(tempfile.gettempdir())
+    sweep(parent)
+    async with contextlib.AsyncExitStack() as cleanup:
+        directory = RunDirectory(parent)
+        cleanup.callback(directory.remove)
+        os.chown(directory.path, -1, SERVICE_USER)
+        directory.path.chmod(0o710)
+        sites = Sites(layout, directory.path, cleanup)
+        await sites.install()
+        yield sites
+
+
+class Sites:
+    """One cluster in three sites, and the workstation of an operator outside them.
+
+    Attributes:
+        accounts: Those whose passwords the nodes have in files, by user, with their current passwords.
+        down: Nodes and servers that a fault has made unavailable. The workstation does not call such nodes.
+        direct: An application in the first site that bypasses HAProxy, as one with a stale DNS entry does.
+    """
+
+    direct: Application
+
+    def __init__(self, layout: Layout, directory: Path, cleanup: contextlib.AsyncExitStack) -> None:
+        self.layout = layout
+        self.directory = directory
+        self._distribution = find_distribution(layout.flavor)
+        self._template = find_template(self._distribution)
+        self.credentials = self._template.credentials
+        self.network = cleanup.enter_context(contextlib.closing(Network()))
+        self.ledger = Ledger()
+        self.servers: list[Server] = []
+        self.nodes: list[Node] = []
+        self.proxies: list[Proxy] = []
+        self.accounts: dict[str, Account] = {}
+        self.down: set[Node | Server] = set()
+        self._workstation = self.network.add_host(_WORKSTATION)
+        self._etc = directory / "etc"
+        self._routed_count = 0
+        self._cleanup = cleanup
+        # Applications are closed after the servers and proxies, whose end interrupts commits that wait.
+        self._applications = cleanup.enter_context(contextlib.ExitStack())
+
+    async def install(self) -> None:
+        await self._create_secrets()
+        primary = await self._start_cluster()
+        self._start_nodes(primary)
+        await eventually(self.is_monitored, within=_START_S, retry_on=NodeUnavailable, message=self._log_tails)
+        await self.require(f"name set {primary} {CLUSTER}")
+        for site in SITES:
+            host = self.network.add_host(address(site, 2))
+            self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
+            self._cleanup.callback(self.proxies[-1].kill)
+        await self.update_proxies()
+        for proxy in self.proxies:
+            self._start_application(proxy.host, LOCAL_PROXY)
+        await eventually(lambda: self.ledger.writes, within=_START_S, message=self._log_tails)
+        self.direct = self._start_application(self.proxies[0].host, primary.host.address)
+
+    async def command(self, line: str) -> Done:
+        """Run `primacy LINE` on the workstation, as an administrator."""
+        environment = {
+            "PRIMACY_NODES": ",".join(node_address(node.site) for node in self.nodes if node not in self.down),
+            "PRIMACY_CTL_TLS_CERT_FILE": f"{self._etc}/ann.pem",
+            "PRIMACY_CTL_TLS_KEY_FILE": f"{self._etc}/ann.key",
+            "PRIMACY_CTL_TLS_CA_FILE": f"{self._etc}/ca.pem",
+        }
+        return await primacy(
+            *shlex.split(line), environment=environment if self.nodes else {}, namespace=self._workstation.namespace
+        )
+
+    async def require(self, line: str) -> str:
+        """Repeat a command until it succeeds, for example after an election; return its output."""
+
+        async def attempt() -> Done:
+            result = await self.command(line)
+            assert result.code == 0, result.err or result.out
+            return result
+
+        return (await eventually(attempt, within=45, message=f"primacy {line}")).out
+
+    async def call(self, method: Callable[[Api], Awaitable[_T]]) -> _T:
+        """Return the response of any node, or raise `NodeUnavailable`."""
+        errors = []
+        for node in reversed(self.nodes):  # The first gateway is busy with the checks of all proxies.
+            try:
+                if node not in self.down:
+                    return await method(node.api)
+            except NodeUnavailable as error:
+                errors.append(str(error))
+        raise NodeUnavailable("; ".join(errors))
+
+    async def primary(self) -> Server:
+        """Return the published primary."""
+        endpoint = await eventually(lambda: self.call(Api.primary), within=30, retry_on=NodeUnavailable)
+        return self.server(endpoint)
+
+    def server(self, endpoint: str) -> Server:
+        return {server.endpoint: server for server in self.servers}[endpoint]
+
+    async def is_monitored(self) -> bool:
+        """Return whether all nodes reach all servers and publish the same primary."""
+        for node in self.nodes:
+            if not await node.api.monitored() >= {server.endpoint for server in self.servers}:
+                return False
+        primaries = {await node.api.primary() for node in self.nodes}
+        return len(primaries) == 1 and all(primaries)
+
+    async def add_server(self, spec: InstanceSpec) -> Server:
+        """Start an empty, read-only server without replication."""
+        server_id = _SERVER_IDS[len(self.servers)]
+        host = self.network.add_host(address(spec.data_center, server_id))
+        disk = self._cleanup.enter_context(contextlib.closing(Disk(self.directory / host.address / "disk")))
+        run("cp", "--archive", self._template.data, disk.path / "data")
+        root, certificates = self.credentials.root, self._etc / "mysql"
+        server = Server(spec, self.layout, self._distribution, server_id, host, disk, root, certificates)
+        self.servers.append(server)
+        self._cleanup.push_async_callback(server.kill)
+        await server.start()
+        if self.layout.privileged_clients:
+            grant = f"GRANT ALL ON *.* TO {self.credentials.app.user}"
+            await server.sql("SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", grant)
+        await server.set_read_only()
+        return server
+
+    async def clone(self, server: Server, donor: Server) -> None:
+        """Restore a server from a dump of a donor, and make it the donor's replica."""
+
+        async def attempt() -> bool:
+            await server.restore_dump(donor, tuple(self.accounts.values()))
+            await server.replicate_from(donor, self.accounts[self.credentials.replication.user])
+            return True
+
+        # A fence may end the session.
+        await eventually(attempt, within=30, retry_on=SQL_ERRORS, message=f"restoring {server} from {donor}")
+        server.disk.sync()
+
+    def store_password(self, account: Account) -> None:
+        """Write the password of an account to its file on the nodes."""
+        self.accounts[account.user] = account
+        file = self._etc / account.user
+        file.touch(mode=0o600)
+        file.write_text(account.password)
+
+    async def update_proxies(self) -> None:
+        """Generate the configuration of HAProxy and restart the proxies, if servers were added."""
+        if self._routed_count == len(self.servers):
+            return
+        self._routed_count = len(self.servers)
+        tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
+        configuration = await self.require(f"routing haproxy {CLUSTER} {tls}")
+        (self._etc / "haproxy.cfg").write_text(with_slower_checks(configuration))
+        for proxy in self.proxies:
+            proxy.kill()
+            proxy.start()
+
+    async def _create_secrets(self) -> None:
+        etc, credentials = self._etc, self.credentials
+        nodes = (f"node {site} --host {node_address(site)}" for site in SITES)
+        servers = " ".join(f"--host {address(site, number)}" for site in SITES for number in _SERVER_IDS)
+        authorities = {
+            etc: (*nodes, "user ann --role admin", "user haproxy --role viewer"),
+            etc / "mysql": (f"node mysql {servers}",),
+        }
+        for directory, certificates in authorities.items():
+            for line in ("init", *certificates):
+                await self.require(f"certs {line} --directory {shlex.quote(str(directory))}")
+        (etc / "haproxy.crt").write_text((etc / "haproxy.pem").read_text() + (etc / "haproxy.key").read_text())
+        for account in (credentials.reader, credentials.management, credentials.replication):
+            self.store_password(account)
+        run("chown", "--recursive", f"0:{SERVICE_USER}", etc)
+        run("chmod", "--recursive", "u=rwX,g=rX,o=", etc)
+
+    async def _start_cluster(self) -> Server:
+        async with asyncio.TaskGroup() as starts:
+            for spec in parse_topology(self.layout.topology):
+                starts.create_task(self.add_server(spec))
+        primary, by_name = self.servers[0], {server.spec.name: server for server in self.servers}
+        await primary.promote()
+        for server in self.servers:
+            if source := server.spec.source or self.layout.co_primary:
+                await server.replicate_from(by_name[source], self.credentials.replication)
+            server.disk.sync()
+        return primary
+
+    def _start_nodes(self, seed: Server) -> None:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(self._etc / "ca.pem")
+        tls.load_cert_chain(self._etc / "ann.pem", self._etc / "ann.key")
+        for site in SITES:
+            environment = node_environment(site, self._etc, self.credentials, seed.endpoint)
+            host = self.network.add_host(node_address(site))
+            node = Node(site, host, self.directory / site, environment, Api(self._workstation, site, tls))
+            self.nodes.append(node)
+            self._cleanup.callback(node.signal, signal.SIGKILL)
+            self._cleanup.callback(node.api.close)
+            node.start()
+
+    def _start_application(self, host: Host, target: str) -> Application:
+        application = Application(host, target, self.credentials.app, self.ledger)
+        self._applications.callback(application.close)
+        return application
+
+    def _log_tails(self) -> str:
+        logs = self.directory.glob(f"*{SITES[0]}/**/output.log")
+        return "".join(f"\n--- {log}\n{log.read_text()[-800:]}" for log in logs)

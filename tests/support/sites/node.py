@@ -1,0 +1,193 @@
+"""A node of primacy with the settings of `docs/install.md`: its own host, TLS, and a user that is not root."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import http.client
+import json
+import os
+import signal
+import ssl
+import threading
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, TypeVar
+
+from google.protobuf import json_format
+from google.protobuf.message import Message
+from primacy.analysis.v1 import analysis_pb2
+from primacy.consensus.v1 import consensus_pb2
+from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import recovery_pb2
+from primacy.topology.v1 import topology_pb2
+
+from tests.support.forked import ForkedProcess
+from tests.support.lab import Credentials
+from tests.support.sites.network import SITES, Host, address
+
+CLUSTER: Final = "shop"
+SERVICE_USER: Final = 65534
+SERVICES: Final = {"discovery": 14051, "analysis": 14052, "recovery": 14053, "consensus": 14054, "gateway": 14056}
+
+_RAFT_PORT: Final = 14055
+_ResponseT = TypeVar("_ResponseT", bound=Message)
+
+
+class NodeUnavailable(Exception):
+    """A call to a node failed."""
+
+
+def node_address(site: str) -> str:
+    return address(site, 1)
+
+
+def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
+    return f"{endpoint.host}:{endpoint.port}"
+
+
+class Node:
+    """The five services of a site."""
+
+    def __init__(self, site: str, host: Host, directory: Path, environment: dict[str, str], api: Api) -> None:
+        self.site = site
+        self.api = api
+        self._host = host
+        self._directory = directory
+        self._environment = environment
+        self._processes: dict[str, ForkedProcess] = {}
+        for service in SERVICES:
+            (directory / service).mkdir(parents=True)
+            os.chown(directory / service, SERVICE_USER, SERVICE_USER)
+
+    def __repr__(self) -> str:
+        return f"the node in {self.site}"
+
+    def start(self) -> None:
+        """Start the services that do not run."""
+        for service in SERVICES:
+            if service not in self._processes or not self._processes[service].running:
+                self._processes[service] = ForkedProcess(
+                    f"services.{service}",
+                    self._environment,
+                    self._directory / service,
+                    namespace=self._host.namespace,
+                    user=SERVICE_USER,
+                )
+
+    def signal(self, number: signal.Signals, services: Iterable[str] = SERVICES) -> None:
+        """Send a signal to services; after SIGKILL they have ended."""
+        processes = [self._processes[service] for service in services if service in self._processes]
+        for process in processes:
+            process.signal(number)
+        if number is signal.SIGKILL:
+            for process in processes:
+                process.wait(30)
+
+
+class Api:
+    """The public API of one node over HTTPS. Every call may raise `NodeUnavailable`."""
+
+    def __init__(self, client: Host, site: str, tls: ssl.SSLContext) -> None:
+        self._client = client
+        self._address = node_address(site)
+        self._connection = http.client.HTTPSConnection(self._address, SERVICES["gateway"], timeout=5, context=tls)
+        self._lock = threading.Lock()
+
+    def close(self) -> None:
+        with self._lock:
+            self._connection.close()
+
+    async def primary(self) -> str:
+        """Return the published primary; empty = none. A detached server may appear as a further, unnamed cluster."""
+        response = await self._call("RegistryService/ListPrimaries", consensus_pb2.ListPrimariesResponse())
+        entries = [entry for entry in response.primaries if entry.alias == CLUSTER] or list(response.primaries)
+        return endpoint_text(entries[0].endpoint) if entries else ""
+
+    async def recoveries(self) -> list[recovery_pb2.Recovery]:
+        """Return the latest recoveries, newest first."""
+        response = recovery_pb2.ListRecoveriesResponse()
+        return list((await self._call("RecoveryService/ListRecoveries", response, pageSize=12)).recoveries)
+
+    async def findings(self) -> list[analysis_pb2.Finding]:
+        """Return the warnings and critical findings, including pending ones."""
+        response = await self._call("AnalysisService/ListFindings", analysis_pb2.ListFindingsResponse())
+        return [finding for finding in response.findings if finding.severity >= analysis_pb2.SEVERITY_WARNING]
+
+    async def monitored(self) -> set[str]:
+        """Return the servers whose last probe succeeded."""
+        response = await self._call("DiscoveryService/GetTopology", discovery_pb2.GetTopologyResponse())
+        instances = response.snapshot.instances
+        return {endpoint_text(instance.endpoint) for instance in instances if instance.reading.last_check_valid}
+
+    async def leads(self) -> bool:
+        response = await self._call("GroupService/GetStatus", consensus_pb2.GetStatusResponse())
+        return response.role == consensus_pb2.ROLE_LEADER
+
+    async def _call(self, method: str, response: _ResponseT, **request: object) -> _ResponseT:
+        path = f"/{response.DESCRIPTOR.file.package}.{method}"
+        return json_format.Parse(await asyncio.to_thread(self._post, path, json.dumps(request)), response)
+
+    def _post(self, path: str, request: str) -> bytes:
+        with self._lock, self._client.entered():
+            if self._connection.sock is not None:
+                with contextlib.suppress(NodeUnavailable):  # The gateway may have closed an idle connection.
+                    return self._exchange(path, request)
+            return self._exchange(path, request)
+
+    def _exchange(self, path: str, request: str) -> bytes:
+        try:
+            self._connection.request("POST", path, request, {"Content-Type": "application/json"})
+            with self._connection.getresponse() as response:
+                body = response.read()
+        except (OSError, http.client.HTTPException) as error:
+            self._connection.close()
+            raise NodeUnavailable(f"{self._address}{path}: {error}") from error
+        if response.status != http.HTTPStatus.OK:
+            raise NodeUnavailable(f"{self._address}{path}: {body.decode()}")
+        return body
+
+
+def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) -> dict[str, str]:
+    """Return `node.env` of a site; `etc` has the certificates, and each password in a file named after its user."""
+    members = [
+        {
+            "member_id": number,
+            "name": member,
+            "site": member,
+            "api_endpoint": f"{node_address(member)}:{SERVICES['consensus']}",
+            "raft_endpoint": f"{node_address(member)}:{_RAFT_PORT}",
+            "recovery_endpoint": f"{node_address(member)}:{SERVICES['recovery']}",
+        }
+        for number, member in enumerate(SITES, start=1)
+    ]
+    settings: dict[str, object] = {
+        "ALL_NODE": site,
+        "ALL_TLS_CERT_FILE": etc / f"{site}.pem",
+        "ALL_TLS_KEY_FILE": etc / f"{site}.key",
+        "ALL_TLS_CA_FILE": etc / "ca.pem",
+        "ALL_ROLES_FILE": etc / "roles.json",
+        "DISCOVERY_CONSENSUS_ENDPOINT": f"127.0.0.1:{SERVICES['consensus']}",
+        "DISCOVERY_SEEDS": seed,
+        "DISCOVERY_DATA_CENTER_QUERY": "SELECT CONCAT('dc', SUBSTRING(@@report_host, 4, 1))",
+        "DISCOVERY_RECOVERY_MYSQL_USER": credentials.management.user,
+        "DISCOVERY_RECOVERY_REPLICATION_USER": credentials.replication.user,
+        "RECOVERY_REPLICATION_USER": credentials.replication.user,
+        "RECOVERY_REPLICATION_PASSWORD_FILE": etc / credentials.replication.user,
+        "CONSENSUS_RAFT_LISTEN": f"0.0.0.0:{_RAFT_PORT}",
+        "CONSENSUS_DISCOVERY_ENDPOINT": f"127.0.0.1:{SERVICES['discovery']}",
+        "CONSENSUS_MEMBERS": json.dumps(members),
+        "CONSENSUS_PROFILE": "wan",
+        "CONSENSUS_ALLOW_VOLATILE_STORE": "true",  # The directory may be on tmpfs.
+    }
+    for service, port in SERVICES.items():
+        settings[f"{service}_LISTEN"] = f"0.0.0.0:{port}"
+    for service in ("discovery", "analysis", "gateway"):
+        peers = (f"{node_address(peer)}:{SERVICES[service]}" for peer in SITES if peer != site)
+        settings[f"{service}_PEERS"] = ",".join(peers)
+    for service, account in (("discovery", credentials.reader), ("recovery", credentials.management)):
+        settings[f"{service}_MYSQL_USER"] = account.user
+        settings[f"{service}_MYSQL_PASSWORD_FILE"] = etc / account.user
+        settings[f"{service}_MYSQL_TLS"] = "required"
+        settings[f"{service}_MYSQL_TLS_CA_FILE"] = etc / "mysql" / "ca.pem"
+    return {f"PRIMACY_{name.upper()}": str(value) for name, value in settings.items()}
