@@ -6,6 +6,7 @@ ports, files and a death of their own. `primacy up` starts them as users do.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import functools
 import json
@@ -36,6 +37,8 @@ class ForkedProcess:
         arguments: Sequence[str] = (),
         streams: Sequence[int] = (),
         seed: int = 0,
+        namespace: str = "",
+        user: int | None = None,
     ) -> None:
         """Start it in `directory`.
 
@@ -46,12 +49,16 @@ class ForkedProcess:
             arguments: Of its command line.
             streams: Files for standard input, output and error; by default both outputs are appended to `output.log`.
             seed: Of its hashes. Members of a group must agree although theirs differ.
+            namespace: File of the network namespace in which it runs; needs root.
+            user: Id of its user and group; needs root.
         """
         request = {
             "module": module,
             "environment": dict(environment),
             "directory": str(directory),
             "arguments": list(arguments),
+            "namespace": namespace,
+            "user": user,
         }
         self._report, report = os.pipe()
         with contextlib.ExitStack() as stack:
@@ -120,6 +127,11 @@ class _Server:
     process: subprocess.Popen[bytes]
     """Ends when this process does, because the socket is closed then."""
 
+    def close(self) -> None:
+        self.requests.close()
+        self.process.kill()
+        self.process.wait()
+
 
 @functools.cache
 def _server(seed: int, *modules: str) -> _Server:
@@ -133,7 +145,9 @@ def _server(seed: int, *modules: str) -> _Server:
             pass_fds=[theirs.fileno()],
             start_new_session=True,
         )
-    return _Server(requests, process)
+    server = _Server(requests, process)
+    atexit.register(server.close)
+    return server
 
 
 def _is_stopped(pid: int) -> bool:
