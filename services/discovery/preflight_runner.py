@@ -11,6 +11,7 @@ from services.discovery.core.model import Answers
 from services.discovery.core.preflight.model import Account, ClusterReading, PreflightReading, Report
 from services.discovery.core.preflight.rule import (
     ACCOUNT,
+    EXEMPT,
     GRANTS,
     ORIGINS,
     PERSISTED,
@@ -103,6 +104,7 @@ class PreflightRunner:
             probes=probes,
             recoveries=recoveries,
             replication_users=_granted(answers.rows.get(USERS)),
+            exempt_accounts=_accounts(answers.rows.get(EXEMPT)),
             gaps=_gaps(answers) | gaps,
         )
 
@@ -135,6 +137,10 @@ def _text(rows: Rows | None, column: str) -> str:
 
 def _grants(rows: Rows | None) -> tuple[str, ...] | None:
     return None if rows is None else tuple(str(next(iter(row.values()))) for row in rows)
+
+
+def _accounts(rows: Rows | None) -> tuple[str, ...] | None:
+    return None if rows is None else tuple(str(row["account"]).replace("'", "") for row in rows)
 
 
 def _pairs(rows: Rows | None, name: str, value: str) -> dict[str, str] | None:

@@ -316,7 +316,7 @@ class Recoveries:
 def _takes_writes_since(instance: Instance, begin: datetime | None) -> bool:
     seen = instance.reading.last_seen_time
     newer = begin is not None and seen is not None and seen > begin
-    return newer and instance.reading.last_check_valid and instance.read_only is False
+    return newer and instance.takes_writes
 
 
 _SLICE_S: Final = 0.005

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from services.discovery.core.membership import mariadb_server_uuid
 from services.discovery.core.replica_reports import Row, Rows, reported_replicas
-from services.shared.mysql.read_only import read_only_of
+from services.shared.mysql.read_only import read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
     ContactTimes,
     channels_from_rows,
@@ -307,6 +307,7 @@ def observe(
         "flavor": flavor,
         "read_only": read_only,
         "super_read_only": super_read_only,
+        "tx_read_only": tx_read_only_of(rows.dynamic),
         "executed_gtid_set": _gtids(rows.dynamic["executed"]),
         "binlog_gtid_position": _gtids(rows.dynamic.get("binlog_pos")),
         "gtid_read_time": now,

@@ -277,7 +277,7 @@ def has_left_over_channels(instance: Instance, graph: Graph, published: str) -> 
         return named  # Its source was not probed yet.
     above = list(_above(sources, instance.key, graph))
     pair = not stopped and any(instance.key in one.sources for one in above)
-    return not pair and not any(one.takes_writes or _is_awaited(one, instance, graph) for one in above)
+    return not pair and not any(one.writable or _is_awaited(one, instance, graph) for one in above)
 
 
 def _receives(instance: Instance) -> bool:

@@ -94,11 +94,13 @@ _GRANTS: Final = {
     "replicas": "REPLICATION SLAVE",
     "dump_threads": "PROCESS",
     "binary_log": "REPLICATION CLIENT",
+    "binlog_events": "REPLICATION SLAVE",
 }
 _MARIADB_GRANTS: Final = {
     "replication": "REPLICA MONITOR",
     "replicas": "REPLICATION MASTER ADMIN",
     "binary_log": "BINLOG MONITOR",
+    "binlog_events": "BINLOG MONITOR",
     "dump_threads": "PROCESS",
 }
 _PERFORMANCE_SCHEMA: Final = frozenset(
@@ -115,6 +117,7 @@ def select_dynamic(dialect: Dialect) -> str:
             "binlog_pos": "gtid_binlog_pos",
             "replica_pos": "gtid_slave_pos",
             "binlog_state": "gtid_binlog_state",
+            "tx_read_only": "tx_read_only",
         }
     else:
         names = {"read_only": "read_only", "super_read_only": "super_read_only", "executed": "gtid_executed"}

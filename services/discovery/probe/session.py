@@ -10,6 +10,7 @@ from typing import Final
 from services.discovery.convert import instance_to_bytes
 from services.discovery.core import observe
 from services.discovery.core.model import ProbeDepth, ProbeFailure
+from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
 from services.discovery.core.statements import MANDATORY, further_statements, gap, remedy, statements_for
 from services.discovery.ports import Clock
@@ -95,6 +96,7 @@ class Session:
         self._last = Instance(key)
         self._rows: dict[str, LazyRows] = {}
         self._signs = ContactTimes()
+        self._writes = ReadOnlyWrites()
         self._gaps: dict[str, ReadingGap] = {}
         self._too_long: dict[str, ReadingGap] = {}  # Until the next full probe, over any connection.
         self._told: set[str] = set()
@@ -184,6 +186,7 @@ class Session:
         connection = MysqlConnection(self.key, self._settings)
         self._connection = connection
         self.connection_count += 1
+        self._writes = ReadOnlyWrites()  # The server may have been writable since the last connection.
         if self._aborted:
             raise ServerTimeout(str(self.key), 0, "no answer in time")
         connection.open()
@@ -217,10 +220,14 @@ class Session:
             heartbeats_read="heartbeats" in read,
             status_read="status" in read,
         )
+        if select_events := self._writes.select_events(seen):
+            asked["binlog_events"] = select_events
         further = self._run(connection, asked) if asked else {}
+        events = further.pop("binlog_events", ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, deep=deep)
+        seen = self._writes.observe(seen, events, self._clock.utc_now())
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         if _size_without_sets(rows, seen) > _MAX_BYTES // 4:
             _check_size(seen)

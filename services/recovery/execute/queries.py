@@ -13,7 +13,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -22,7 +21,15 @@ from services.recovery.core.operations import StartReplica, Threads
 from services.recovery.execute.session import FencedSession
 from services.shared.mysql.dialect import MASK, Statement, literal
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, is_set_by_hand, read_only_of, select_origins
+from services.shared.mysql.own_writes import continued_write_time, is_harmless
+from services.shared.mysql.read_only import (
+    BINDS_ADMINISTRATORS,
+    exempting_privilege,
+    is_set_by_hand,
+    read_only_of,
+    select_origins,
+    tx_read_only_of,
+)
 from services.shared.mysql.replication_status import (
     SELECT_APPLIERS,
     SELECT_CONNECTIONS,
@@ -50,7 +57,7 @@ _MARIADB: Final = (
     "SELECT @@GLOBAL.gtid_current_pos AS executed, '' AS purged, @@GLOBAL.read_only AS read_only,"
     " @@GLOBAL.gtid_slave_pos AS replica_position, @@GLOBAL.gtid_binlog_state AS binlog_state,"
     " NULL AS super_read_only, NULL AS server_uuid, @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version,"
-    " '' AS gtid_mode"
+    " '' AS gtid_mode, @@GLOBAL.tx_read_only AS tx_read_only"
 )
 _UPTIME: Final = "SHOW GLOBAL STATUS LIKE 'Uptime'"
 
@@ -86,6 +93,7 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
         purged_gtid_set="".join(str(row["purged"] or "").split()),
         read_only=read_only,
         super_read_only=super_read_only,
+        tx_read_only=tx_read_only_of(row),
         channels=_as_known(known, with_mariadb_settings(channels_from_rows(channels), channels)),
         channels_left_over=known.channels_left_over and read_only is False,
         uptime=reported_span(int(uptime[0]["Value"])) if uptime else None,
@@ -96,6 +104,7 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
             last_attempted_check_time=now, last_checked_time=now, last_seen_time=now, last_check_valid=True
         ),
     )
+    state = replace(state, read_only_write_time=continued_write_time(known, state, now))
     return with_sources(state, session.servers())
 
 
@@ -194,7 +203,7 @@ def who_may_write(session: FencedSession) -> str | None:
     """
     if session.query(_BINDS_ALL)[0][0]["all_bound"]:
         return None
-    privilege = "READ_ONLY ADMIN" if session.dialect.guards_read_only else "SUPER"
+    privilege = exempting_privilege(session.dialect)
     found = [str(row["account"]) for row in session.query(_ACCOUNTS.format(privilege=literal(privilege)))[0]]
     if not found:
         return ""
@@ -211,15 +220,6 @@ def how_read_only(who: str | None) -> str:
 
 _MOST_EVENTS: Final = 1000
 """More events than this mean that the server was writable, or would take too long to check."""
-_OF_THE_LOG: Final = frozenset(
-    {
-        "Format_desc", "Rotate", "Stop", "Previous_gtids", "Gtid_list", "Binlog_checkpoint", "Start_encryption",
-        "Anonymous_Gtid", "Gtid",
-    }
-)  # fmt: skip
-"""Events about the log itself, or events that only announce another one."""
-_HARMLESS: Final = re.compile(r"(use `[^`]*`; )?(FLUSH|ANALYZE\s+TABLES?)\s", re.IGNORECASE)
-"""Logged statements that change no application data. MariaDB's `ANALYZE UPDATE` does."""
 _ENDS: Final = ("Rotate", "Stop")
 """The last event of a closed log."""
 _BEGIN: Final = 4
@@ -262,16 +262,11 @@ def shows_change(events: Sequence[Row], upto: int | None = None) -> bool:
         upto: Offset at which the check ends; None: the end of a closed log.
     """
     affected = [row for row in events if upto is None or int(row["Pos"]) < upto]
-    if len(affected) >= _MOST_EVENTS or not all(_is_harmless(row) for row in affected):
+    if len(affected) >= _MOST_EVENTS or not all(is_harmless(row) for row in affected):
         return True
     if upto is None:
         return not affected or affected[-1]["Event_type"] not in _ENDS
     return (int(affected[-1]["End_log_pos"]) if affected else _BEGIN) < upto
-
-
-def _is_harmless(event: Row) -> bool:
-    kind = str(event["Event_type"])
-    return kind in _OF_THE_LOG or (kind == "Query" and _HARMLESS.match(str(event["Info"])) is not None)
 
 
 _STORED: Final = (

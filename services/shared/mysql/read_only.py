@@ -36,6 +36,16 @@ def read_only_of(row: Mapping[str, Any]) -> tuple[bool | None, bool | None]:
     return _VALUES.get(value), complete
 
 
+def tx_read_only_of(row: Mapping[str, Any]) -> bool | None:
+    """Return whether new sessions of a MariaDB server start read-only; None = unknown."""
+    return _VALUES.get(_text(row.get("tx_read_only")))
+
+
+def exempting_privilege(dialect: Dialect) -> str:
+    """Return the privilege with which an account writes to a MariaDB server despite `read_only`."""
+    return "READ_ONLY ADMIN" if dialect.guards_read_only else "SUPER"
+
+
 def select_origins(dialect: Dialect) -> str:
     """Return the statement for the origin of the `read_only` values by name; empty: the server does not show it."""
     if dialect.mariadb:

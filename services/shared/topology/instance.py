@@ -162,6 +162,9 @@ class Instance(Value, frozen=True):
     grey: GreyState | None = None
     channels_left_over: bool = False
     """A primary with channels left over from its time as a replica: see `replication_graph` in discovery."""
+    tx_read_only: bool | None = None
+    read_only_write_time: datetime | None = None
+    """When it was last seen to commit a client's write although it is read-only; None = it does not do so now."""
 
     @property
     def version_numbers(self) -> tuple[int, ...]:
@@ -187,15 +190,20 @@ class Instance(Value, frozen=True):
         return () if self.channels_left_over else self.channels
 
     @property
-    def takes_writes(self) -> bool:
-        """Whether it responds, is not read-only and can commit; see `leads` for whether it is a primary."""
+    def writable(self) -> bool:
+        """Whether it responds, is not read-only and can commit."""
         writable = self.reading.last_check_valid and self.read_only is False
         return writable and (self.group is None or self.group.can_commit)
 
     @property
+    def takes_writes(self) -> bool:
+        """Whether it is writable, or responds and commits writes of privileged accounts despite `read_only`."""
+        return self.writable or (self.reading.last_check_valid and self.read_only_write_time is not None)
+
+    @property
     def leads(self) -> bool:
-        """Whether it accepts writes as a primary: it has no source, or only its co-primary."""
-        return self.takes_writes and (self.co_primary or not self.sources)
+        """Whether it is writable as a primary: it has no source, or only its co-primary."""
+        return self.writable and (self.co_primary or not self.sources)
 
     @property
     def replicating(self) -> bool:

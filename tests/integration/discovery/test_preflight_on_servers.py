@@ -140,7 +140,9 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
     discovery = await start_discovery(fleet, [fleet["p"].endpoint])
 
     # MariaDB takes the one from its option file only, and shows the password of no channel.
-    beyond_statements = {"read_only_at_start", "rejoin_account"} if flavor is Flavor.MARIADB else set()
+    beyond_statements = (
+        {"read_only_at_start", "rejoin_account", "unfenced_accounts"} if flavor is Flavor.MARIADB else set()
+    )
 
     async def clean() -> bool:
         found = await preflight(discovery)

@@ -341,6 +341,8 @@ FULL = Instance(
         ),
     ),
     channels_left_over=True,
+    tx_read_only=True,
+    read_only_write_time=NOW,
     grey=GreyState(
         WriteProbeState.BLOCKED,
         1021,

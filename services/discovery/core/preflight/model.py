@@ -53,6 +53,7 @@ class PreflightReading:
         probes: The account of the probes.
         recoveries: The account of recoveries.
         replication_users: For each user name, whether an account with this name may replicate; None = not read.
+        exempt_accounts: MariaDB: the accounts that `read_only` does not bind, as `user@host`; None = not read.
         gaps: The reasons for values that were not read, by name.
     """
 
@@ -63,6 +64,7 @@ class PreflightReading:
     probes: Account = field(default_factory=Account)
     recoveries: Account = field(default_factory=Account)
     replication_users: Mapping[str, bool] | None = None
+    exempt_accounts: tuple[str, ...] | None = None
     gaps: Mapping[str, str] = field(default_factory=dict)
 
     @property

@@ -10,7 +10,7 @@ from typing import Final
 from services.discovery.core.preflight.model import Fault, PreflightSeverity, Subject, Verdict
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import Dialect, literal
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, select_origins
+from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, exempting_privilege, select_origins
 from services.shared.topology.channel import ReplicationChannel
 
 ACCOUNT: Final = "account"
@@ -19,6 +19,7 @@ VARIABLES: Final = "variables"
 ORIGINS: Final = "origins"
 PERSISTED: Final = "persisted"
 USERS: Final = "users"
+EXEMPT: Final = "accounts exempt from read_only"
 
 _VARIABLES: Final = (
     "binlog_expire_logs_seconds",
@@ -66,6 +67,11 @@ def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, 
         asked[PERSISTED] = (
             "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"
             " WHERE VARIABLE_NAME IN ('read_only', 'super_read_only')"
+        )
+    if dialect.mariadb:
+        asked[EXEMPT] = (
+            "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"  # noqa: S608
+            f" WHERE PRIVILEGE_TYPE = {literal(exempting_privilege(dialect))} ORDER BY GRANTEE"
         )
     users = sorted(filter(_plain, replication_users))
     if users:

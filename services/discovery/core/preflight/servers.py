@@ -19,6 +19,7 @@ from services.discovery.core.preflight.model import (
     Verdict,
 )
 from services.discovery.core.preflight.rule import (
+    EXEMPT,
     GRANTS,
     ORIGINS,
     USERS,
@@ -37,7 +38,7 @@ from services.shared.mysql.privileges import (
     has_role,
     missing_privileges,
 )
-from services.shared.mysql.read_only import is_set_by_hand
+from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
 from services.shared.topology.instance import Instance
 from services.shared.topology.sources import unfit_because
 
@@ -319,7 +320,36 @@ def _rejoin_account(subject: Subject) -> Verdict:
     )
 
 
+_LOCAL_ADMINISTRATORS: Final = ("root@localhost", "root@127.0.0.1", "root@::1", "mysql@localhost")
+"""The accounts that every installation of MariaDB has."""
+
+
+def _unfenced_accounts(subject: Subject) -> Verdict:
+    """MariaDB has no `super_read_only`; a session can override the `tx_read_only` of a fence, and a restart ends it."""
+    if not subject.dialect.mariadb or subject.instance.group is not None:
+        return None
+    server = subject.server
+    if server.exempt_accounts is None:
+        return subject.unread(EXEMPT)
+    expected = {server.probes.name, server.recoveries.name, *_LOCAL_ADMINISTRATORS}
+    if not subject.is_primary and subject.primary is not None:  # Replicated accounts are reported once.
+        expected.update(subject.primary.exempt_accounts or ())
+    accounts = [account for account in server.exempt_accounts if account not in expected]
+    if not accounts:
+        return None
+    return Fault(
+        f"read_only does not apply to {', '.join(accounts)}",
+        remedy=f"revoke {exempting_privilege(subject.dialect)} from the accounts and roles that applications use",
+    )
+
+
 ACCOUNT_RULES: Final = (
+    PreflightRule(
+        "unfenced_accounts",
+        PreflightSeverity.WARNING,
+        "these accounts can write to a former primary that is read-only, and their writes are lost",
+        _unfenced_accounts,
+    ),
     PreflightRule(
         "recovery_grants",
         PreflightSeverity.CRITICAL,

@@ -1,0 +1,59 @@
+"""Which servers count as writers, as alive and as dead: real servers, a suite of one node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import pymysql
+import pytest
+from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import recovery_pb2
+
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.instance import Instance
+from tests.integration.suite.test_suite_one_writer import cluster_of, ended, endpoint
+from tests.support.lab import Flavor, Lab, LabInstance
+from tests.support.recovery.writers import writers
+from tests.support.suite import Suite, SuiteNode
+
+pytestmark = pytest.mark.timeout(180)
+
+FAST_POLL: Final = {"PRIMACY_DISCOVERY_POLL": "1s"}
+
+
+async def probe(node: SuiteNode, server: LabInstance) -> Instance:
+    response = await node.discovery.Refresh(discovery_pb2.RefreshRequest(endpoint=endpoint(server)), timeout=20)
+    return instance_from_proto(response.instance)
+
+
+@pytest.mark.mariadb
+async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite_read_only(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    p, _ = fleet
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await suite.settled(fleet)
+        node = suite.node(1)
+        request = discovery_pb2.PreflightRequest(cluster=await cluster_of(node, p))
+        report = await node.discovery.Preflight(request, timeout=20)
+        (problem,) = (advice.problem for advice in report.advice if advice.check == "unfenced_accounts")
+        assert problem == "read_only does not apply to root@%"
+
+        p.kill()
+        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        await p.start("--read-only=ON")
+        before = await probe(node, p)
+        await p.execute("FLUSH PRIVILEGES", "FLUSH TABLES")
+        after = await probe(node, p)
+        assert after.executed_gtid_set != before.executed_gtid_set
+        assert not after.takes_writes
+
+        await p.execute("INSERT INTO app.writes (id) VALUES (0)")
+        with writers(p, pairs=1, pause_s=0.02):
+            fence = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+            assert fence.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fence
+            assert not (await probe(node, p)).takes_writes
+        with p.connect() as connection, pytest.raises(pymysql.err.OperationalError, match="READ ONLY"):
+            connection.cursor().execute("INSERT INTO app.writes (id) VALUES (-1)")
