@@ -68,6 +68,11 @@ def _replicating(c: InstanceFacts) -> str:
     return f"{text}; not counted, because neither a heartbeat nor an event reached them in time: {names}"
 
 
+def _reaching(c: InstanceFacts) -> str:
+    rejected = f"; it rejects the logins of {', '.join(map(str, c.rejected))}" if c.rejected else ""
+    return _replicating(c) + rejected
+
+
 def _failing(c: InstanceFacts) -> str:
     return _of_replicas(c.counts.failing_to_connect, c, "cannot connect")
 
@@ -171,6 +176,8 @@ SOME_VALID: Final = Condition(
 
 NONE_REPLICATING: Final = Condition("no replica replicates", lambda c: c.counts.replicating == 0, _replicating)
 ANY_REPLICATING: Final = Condition("a replica replicates", lambda c: c.counts.replicating > 0, _replicating)
+NONE_REACHING: Final = Condition("no replica reaches it", lambda c: not c.reached_by_replica, _reaching)
+ANY_REACHING: Final = Condition("a replica reaches it", lambda c: c.reached_by_replica, _reaching)
 ANY_FAILING_TO_CONNECT: Final = Condition(
     "a replica cannot connect to it",
     lambda c: c.counts.failing_to_connect > 0,

@@ -126,6 +126,8 @@ def describe(kind: FindingKind, warnings: Sequence[StructureWarning], instance_f
         )
     if instance_facts.silent:
         sentence += f"; {len(instance_facts.silent)} report that they replicate, but no longer receive anything"
+    if instance_facts.rejected:
+        sentence += f"; it is alive and rejects the logins of {len(instance_facts.rejected)} of its replicas"
     sentence += "".join(f"; {_WARNINGS[warning].format(**facts)}" for warning in warnings)
     if kind is not FindingKind.NO_PROBLEM and not instance_facts.read_before:
         sentence += _NEVER_READ
@@ -150,7 +152,7 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
 
 _K: Final = FindingKind
 _CUT_OFF: Final = "restore the network path to it, if only this node cannot reach it"
-_PROVEN: Final = f"wait: when none of its replicas receives from it any longer, it counts as dead; or {_CUT_OFF}"
+_PROVEN: Final = f"wait: when none of its replicas reaches it any longer, it counts as dead; or {_CUT_OFF}"
 _RECONNECTED: Final = (
     "wait: recovery restarts the IO threads of its replicas, and if none can reconnect, it counts as dead; "
     f"or {_CUT_OFF}"

@@ -42,7 +42,7 @@ still reads buffered events. A replica that has lost the source has read all of 
 def disproved_claims(
     subject: Instance, replicas: Sequence[Instance], views: Sequence[ReplicaView]
 ) -> frozenset[InstanceKey]:
-    """Return the replicas that report a connection to an instance whose process has ended.
+    """Return the replicas that report a connection to, or a rejection by, an instance whose process has ended.
 
     The process has ended if the connection to its port is refused here and at a replica. If the port does not respond,
     or only this node is refused, the instance may be alive, and every report counts. An error that the instance itself
@@ -52,11 +52,11 @@ def disproved_claims(
     responds slowly or not at all would otherwise delay the failover until its probe fails.
     """
     since = _refused_since(subject)
-    if since is None or not any(view.failing_to_connect and not view.rejected for view in views):
+    if since is None or not any(view.unanswered for view in views):
         return frozenset()
     if all((each.reading.last_seen_time or since) - since < LATEST for each in replicas):
         return frozenset()
-    return frozenset(view.key for view in views if view.claims_to_replicate)
+    return frozenset(view.key for view in views if view.claims_to_replicate or view.rejected)
 
 
 def _refused_since(subject: Instance) -> datetime | None:
@@ -85,6 +85,7 @@ class InstanceFacts:
         silent: Replicas that report running threads but no longer receive anything, or whose report is disproved. They
             do not count as replicating: until its timeout, an IO thread reports a connection to a dead source.
             Determined only while the instance does not respond.
+        rejected: Replicas whose logins it currently rejects, which proves that it is alive.
         standstill: How long its binary log position is known to be unchanged while a lock is suspected.
         replaced: Another server is the published primary in its place.
         restarted: Replication on its replicas was restarted so recently that it may still affect their state.
@@ -108,6 +109,7 @@ class InstanceFacts:
     gtid_mode: str = ""
     pseudo_gtid: bool = False
     silent: tuple[InstanceKey, ...] = ()
+    rejected: tuple[InstanceKey, ...] = ()
     semi_sync: SemiSync = field(default_factory=SemiSync)
     standstill: timedelta | None = None
     downtimed: bool = False
@@ -115,6 +117,11 @@ class InstanceFacts:
     restarted: bool = False
     replaced: bool = False
     limits: AnalysisLimits = field(default_factory=AnalysisLimits)
+
+    @property
+    def reached_by_replica(self) -> bool:
+        """Whether a replica receives from it or is rejected by it."""
+        return self.counts.replicating > 0 or bool(self.rejected)
 
     @property
     def stale_position(self) -> bool:
@@ -166,7 +173,9 @@ def circumstances_of(
     heard = None if answers else memory
     views = [view_replica(replica, names, heard, limits.lag, now) for replica in replicas]
     disproved = frozenset() if answers else disproved_claims(subject, replicas, views)
-    silent = tuple(sorted(view.key for view in views if view.silent or view.key in disproved))
+    silent = tuple(
+        sorted(view.key for view in views if view.silent or (view.claims_to_replicate and view.key in disproved))
+    )
     co_primary = subject.co_primary or any(view.co_primary for view in views)
     return InstanceFacts(
         instance=subject.key,
@@ -187,6 +196,7 @@ def circumstances_of(
         gtid_mode=subject.gtid_mode,
         pseudo_gtid=memory.has_pseudo_gtid(subject.key),
         silent=silent,
+        rejected=tuple(sorted(view.key for view in views if view.rejected and view.key not in disproved)),
         semi_sync=subject.semi_sync,
         standstill=memory.standstill(subject),
         downtimed=in_downtime(subject, now),

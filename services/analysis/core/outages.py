@@ -76,6 +76,8 @@ def _no_writer(view: ClusterView) -> Iterator[Seen]:
         return  # The reading is outdated: whether the server accepts writes is unknown.
     if any(each.reading.has_failed and view.feeds(each.key) for each in view.in_order()):
         return  # Only this node cannot reach it; its replicas still receive from it.
+    if view.primary is not None and context.get(view.primary.key) is FindingKind.UNREACHABLE_PRIMARY:
+        return  # It is alive, and may accept writes.
     if view.cluster.epoch == 0 and len(view.instances) < 2:
         return
     first = view.primary or next((each for each in view.in_order() if not each.sources), None)

@@ -17,9 +17,14 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, GroupMemberRole, GroupMemberState
 
-# Errors that a server returns to a client that connects: too many connections, access denied, host blocked or not
-# allowed, user limit.
-_REJECTIONS: Final = frozenset({1040, 1045, 1129, 1130, 1203})
+# Errors of a login that only a running server can cause.
+_REJECTIONS: Final = frozenset({
+    1040, 1203, 1226,  # Too many connections.
+    1045, 1698, 1820, 1862,  # Wrong or expired password.
+    1129, 1130,  # Host blocked or not allowed.
+    3118, 3955, 4150, 4151,  # Account locked.
+    1251, 1524, 2059, 2061, 3159,  # Authentication method or TLS required; 2061 follows a new password without TLS.
+})  # fmt: skip
 # Error numbers of a failed or lost connection: these, broken packets, and errors of the client library. The number
 # takes precedence over the text, because texts are translated and reworded; without a number, the text is enough.
 CONNECTION_ERRORS: Final = _REJECTIONS | {
@@ -36,6 +41,14 @@ def fails_to_connect(channel: ReplicationChannel) -> bool:
     if channel.sql_state is not ThreadState.ON or channel.io_state is ThreadState.ON:
         return False
     return channel.io_errno in CONNECTION_ERRORS or _CONNECTION_ERROR_TEXT.search(channel.io_error) is not None
+
+
+def is_rejected(channel: ReplicationChannel) -> bool:
+    """Return whether the source has rejected the latest login of an IO thread that keeps trying.
+
+    Each attempt replaces the error, so this ends after the source does. A stopped thread keeps its last error forever.
+    """
+    return channel.io_state is ThreadState.CONNECTING and channel.io_errno in _REJECTIONS
 
 
 def allowed_silence(channel: ReplicationChannel) -> timedelta | None:
@@ -71,6 +84,7 @@ class ReplicaView(msgspec.Struct, frozen=True, gc=False):
             connected to it.
         silent: It reports a connection but no longer receives anything.
         rejected: It cannot connect because the source itself rejects it, so the source is alive.
+        unanswered: It cannot connect, and its last error did not come from the source.
         lagging: Known to lag more than the limit; an unknown lag is not lagging.
         logging: Known to write replicated transactions to its binary log.
         binlog_format: In upper case; empty = unknown.
@@ -87,6 +101,7 @@ class ReplicaView(msgspec.Struct, frozen=True, gc=False):
     silent: bool
     failing_to_connect: bool
     rejected: bool
+    unanswered: bool
     lagging: bool
     delayed: bool
     downtimed: bool
@@ -135,6 +150,7 @@ def view_replica(
         for channel in channels
         if valid and (channel.replicating if memory is None else channel.io_state is ThreadState.ON)
     ]
+    failing = valid and not replicating and any(map(fails_to_connect, channels))
     lags = [lag_of(channel) for channel in channels]
     return ReplicaView(
         key=replica.key,
@@ -143,8 +159,9 @@ def view_replica(
         silent=bool(replicating)
         and memory is not None
         and all(_is_silent(replica, channel, memory) for channel in replicating),
-        failing_to_connect=valid and not replicating and any(map(fails_to_connect, channels)),
-        rejected=valid and any(channel.io_errno in _REJECTIONS for channel in channels),
+        failing_to_connect=failing,
+        unanswered=failing and not any(channel.io_errno in _REJECTIONS for channel in channels),
+        rejected=valid and any(map(is_rejected, channels)),
         lagging=any(lag > lag_limit for lag in lags if lag is not None),
         delayed=any(channel.sql_delay > _NO_DELAY for channel in channels),
         downtimed=in_downtime(replica, now),

@@ -7,13 +7,16 @@ from typing import Final
 
 import pymysql
 import pytest
+from primacy.analysis.v1 import analysis_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
 from tests.integration.suite.test_suite_one_writer import cluster_of, ended, endpoint
+from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
+from tests.support.outcome import name_of, writable
 from tests.support.recovery.writers import writers
 from tests.support.suite import Suite, SuiteNode
 
@@ -25,6 +28,16 @@ FAST_POLL: Final = {"PRIMACY_DISCOVERY_POLL": "1s"}
 async def probe(node: SuiteNode, server: LabInstance) -> Instance:
     response = await node.discovery.Refresh(discovery_pb2.RefreshRequest(endpoint=endpoint(server)), timeout=20)
     return instance_from_proto(response.instance)
+
+
+async def finding_of(node: SuiteNode, server: LabInstance, kind: int) -> analysis_pb2.Finding:
+    """Wait until a server has a finding of a kind, and return it."""
+
+    async def matching() -> list[analysis_pb2.Finding]:
+        findings = await node.findings()
+        return [finding for finding in findings if (name_of(finding.instance), finding.kind) == (server.endpoint, kind)]
+
+    return (await eventually(matching, within=30))[0]
 
 
 @pytest.mark.mariadb
@@ -57,3 +70,29 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
             assert not (await probe(node, p)).takes_writes
         with p.connect() as connection, pytest.raises(pymysql.err.OperationalError, match="READ ONLY"):
             connection.cursor().execute("INSERT INTO app.writes (id) VALUES (-1)")
+
+
+@pytest.mark.parametrize(
+    "flavor",
+    [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
+)
+async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=flavor, behind_proxies=True)
+    p, r1 = fleet
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await suite.settled(fleet)
+        node = suite.node(1)
+        await p.execute("SET sql_log_bin = 0", "ALTER USER repl IDENTIFIED BY 'changed'")
+        await r1.execute("STOP REPLICA", "START REPLICA")
+        await finding_of(node, r1, analysis_pb2.FINDING_KIND_FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY)
+
+        await p.cut_off([process.pid for process in node.processes.values()])
+        finding = await finding_of(node, p, analysis_pb2.FINDING_KIND_UNREACHABLE_PRIMARY)
+        assert "rejects the logins" in finding.description
+        assert not await node.recoveries()
+
+        p.kill()
+        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        assert await writable([r1]) == [r1]

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from services.analysis.core.kinds import FindingKind as K
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Evidence, EvidenceKind, Suspicion
 from tests.unit.analysis.builders import State, a_primary, a_replica, at, instance_facts, verdict, with_channel
@@ -53,3 +54,12 @@ def test_error_that_the_primary_itself_returned_to_a_replica_disproves_no_claim(
     """A firewall may refuse this node, and a replica may have a wrong password: the primary is alive."""
     rejected = with_channel(a_replica(1, State.FAILING, seconds=60), io_errno=answer)
     assert verdict(suspected(), [rejected, a_replica(2, seconds=60)]) is K.UNREACHABLE_PRIMARY
+
+
+def test_rejection_proves_life_only_while_it_is_current() -> None:
+    rejected = with_channel(a_replica(1, State.FAILING, seconds=60), io_errno=1045)
+    unanswered = a_replica(2, State.FAILING, seconds=60)
+    assert verdict(suspected(), [rejected]) is K.UNREACHABLE_PRIMARY
+    assert verdict(a_primary(answers=False), [rejected, unanswered]) is K.UNREACHABLE_PRIMARY
+    assert verdict(suspected(), [rejected, unanswered]) is K.DEAD_PRIMARY, "its process has ended since"
+    assert verdict(suspected(), [with_channel(rejected, io_state=ThreadState.OFF)]) is K.DEAD_PRIMARY
