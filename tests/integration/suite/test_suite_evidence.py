@@ -16,7 +16,8 @@ from services.shared.topology.instance import Instance
 from tests.integration.suite.test_suite_one_writer import cluster_of, ended, endpoint
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.outcome import name_of, writable
+from tests.support.lab.replication import replicate
+from tests.support.outcome import name_of, source_of, writable
 from tests.support.recovery.writers import writers
 from tests.support.suite import Suite, SuiteNode
 
@@ -96,3 +97,21 @@ async def test_unreachable_primary_is_not_replaced_while_it_rejects_its_replica(
         p.kill()
         await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         assert await writable([r1]) == [r1]
+
+
+@pytest.mark.mysql
+async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1 other(r2)")
+    p, other, replicas = fleet["p"], fleet["other"], [fleet["r1"], fleet["r2"]]
+    await replicate(p, other)
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await suite.settled(fleet)
+        other.kill()
+        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, other)
+
+        p.kill()
+        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
+        (successor,) = await writable(replicas)
+        assert name_of(failover.successor) == successor.endpoint
+        assert successor.endpoint in await suite.node(1).primaries()
+        assert [await source_of(replica) for replica in replicas if replica is not successor] == [successor.endpoint]

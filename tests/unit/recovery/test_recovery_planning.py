@@ -83,8 +83,11 @@ def test_other_primary_that_cannot_be_promoted_leaves_nobody() -> None:
     dead, other = pair({"received": 90, "promotion_rule": PromotionRule.MUST_NOT})
     made = co(dead, other, replica("a"))
     assert (made.chosen, made.refusal) == (None, PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED)
-    dead, other = pair({"reading": UNREADABLE})
-    assert co(dead, other, replica("a")).refusal is PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED
+
+
+def test_replica_is_promoted_if_both_co_primaries_are_dead() -> None:
+    dead, other = pair({"reading": UNREADABLE, "read_only": True})
+    assert co(dead, other, replica("a")).chosen == key("a")
 
 
 def test_best_replica_is_promoted_beside_a_read_only_primary_where_policy_allows_it() -> None:

@@ -274,7 +274,7 @@ def other_of_pair(situation: Situation) -> Instance | None:
 
 
 def plan_co_primary(situation: Situation) -> FailoverPlan:
-    """Plan the promotion of the other co-primary; if it is read-only and policy allows it, of the best replica."""
+    """Plan the promotion of the other co-primary; of the best replica if it is dead, or policy allows that."""
     other = other_of_pair(situation)
     choice = choose_candidate(situation.primary, situation.replicas, situation.policy, situation.stuck)
     if other is None:
@@ -283,6 +283,8 @@ def plan_co_primary(situation: Situation) -> FailoverPlan:
     search = search_of(situation)
     if search is None:
         return no_candidate(situation, choice.candidates)
+    if other.reading.has_failed:  # The pair no longer exists, so the rules for a single primary apply.
+        return replace(plan_failover(replace(situation, kind=RecoveryKind.DEAD_PRIMARY)), kind=situation.kind)
     # A writable co-primary must not remain beside a new primary; unknown counts as writable.
     if situation.policy.co_primary_must_promote_other or other.read_only is not True:
         return _to_other(situation, search, other)
