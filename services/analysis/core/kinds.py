@@ -197,6 +197,7 @@ class NoticeKind(enum.Enum):
     NO_WRITABLE_PRIMARY = "no server accepts writes"
     TRANSACTIONS_LOST = "the primary lacks transactions that a client may rely on"
     SEVERAL_PRIMARIES = "several servers accept writes"
+    UNPUBLISHED_WRITER = "a server other than the published primary accepts writes"
     SERVER_DOWN = "a server does not respond"
     PROBER_REFUSED = "a server cannot be read because of the configuration of primacy"
     GREY_FAILURE = "a server responds but is impaired"
@@ -250,6 +251,7 @@ _RATINGS: Final[Mapping[AnyKind, Rating]] = {
     _N.NO_WRITABLE_PRIMARY: _OUTAGE,
     _N.TRANSACTIONS_LOST: _seconds(Severity.CRITICAL, 2),
     _N.SEVERAL_PRIMARIES: _seconds(Severity.CRITICAL, 2),
+    _N.UNPUBLISHED_WRITER: _OUTAGE,
     _N.SERVER_DOWN: _RESTART,
     _N.PROBER_REFUSED: _WARNING,
     _N.GREY_FAILURE: _WARNING,

@@ -84,7 +84,8 @@ def _no_writer(view: ClusterView) -> Iterator[Seen]:
     first = first or next(iter(view.in_order()), None)
     if first is not None and first.reading.last_seen_time is not None and first.read_only is not None:
         cause, remedy = _why_no_writer(view, first)
-        yield Seen(first.key, f"no server of {view.name} accepts writes: {cause}", remedy)
+        role = "primary" if any(server.takes_writes for server in view.in_order() if server is not first) else "server"
+        yield Seen(first.key, f"no {role} of {view.name} accepts writes: {cause}", remedy)
 
 
 def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
@@ -136,6 +137,27 @@ def _several_primaries(view: ClusterView) -> Iterator[Seen]:
             published = f"; the primary is {right}" if right is not None else ""
             remedy = f"primacy read-only {each.key} on; then primacy rejoin {each.key}"
             yield Seen(each.key, f"these servers accept writes at the same time: {names}{published}", remedy)
+
+
+def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
+    """Report writers besides the published primary; a replica that only lacks `read_only` is not one."""
+    primary = view.primary
+    if primary is None or view.cluster.epoch == 0:
+        return
+    for server in view.in_order():
+        if server.key == primary.key or not server.takes_writes or server.group is not None:
+            continue
+        published = f"the published primary is {primary.key}"
+        demote = f"primacy read-only {server.key} on; then primacy rejoin {server.key}"
+        if not server.writable:
+            remedy = "stop these clients, and revoke the privilege that exempts their accounts from read_only"
+            yield Seen(server.key, f"clients write to it although it is read-only; {published}", remedy)
+        elif primary.leads:
+            if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
+                yield Seen(server.key, f"it is writable and has transactions of its own; {published}", demote)
+        elif server.leads or not any(channel.io_state is ThreadState.ON for channel in server.channels):
+            remedy = f"to make it the primary: primacy failover {primary.key} --to {server.key}; otherwise {demote}"
+            yield Seen(server.key, f"it is writable and does not replicate, but {published}", remedy)
 
 
 def _down(view: ClusterView) -> Iterator[Seen]:
@@ -324,6 +346,7 @@ OUTAGES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
     (NoticeKind.NO_WRITABLE_PRIMARY, _no_writer),
     (NoticeKind.TRANSACTIONS_LOST, lost_transactions),
     (NoticeKind.SEVERAL_PRIMARIES, _several_primaries),
+    (NoticeKind.UNPUBLISHED_WRITER, _unpublished_writers),
     (NoticeKind.SERVER_DOWN, _down),
     (NoticeKind.PROBER_REFUSED, _refused),
     (NoticeKind.GREY_FAILURE, _impaired),

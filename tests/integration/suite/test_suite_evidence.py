@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import time
+import uuid
 from pathlib import Path
 from typing import Final
 
 import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
+from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 
@@ -56,13 +59,16 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
         assert problem == "read_only does not apply to root@%"
 
         p.kill()
-        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        # Uptime has whole seconds: after a faster restart it may count as the same process, which is always fenced.
+        await eventually(lambda: time.time() > failover.start_time.seconds + 3, within=10)
         await p.start("--read-only=ON")
         before = await probe(node, p)
         await p.execute("FLUSH PRIVILEGES", "FLUSH TABLES")
         after = await probe(node, p)
         assert after.executed_gtid_set != before.executed_gtid_set
         assert not after.takes_writes
+        assert len(await node.recoveries()) == 1
 
         await p.execute("INSERT INTO app.writes (id) VALUES (0)")
         with writers(p, pairs=1, pause_s=0.02):
@@ -115,3 +121,53 @@ async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab
         assert name_of(failover.successor) == successor.endpoint
         assert successor.endpoint in await suite.node(1).primaries()
         assert [await source_of(replica) for replica in replicas if replica is not successor] == [successor.endpoint]
+
+
+@pytest.mark.mysql
+async def test_replica_that_was_promoted_by_hand_is_reported_and_the_primary_stays_dead(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    p, r1, r2 = fleet
+    async with Suite(fleet, tmp_path, nodes=1, policy="observe", settings=FAST_POLL) as suite:
+        await suite.settled(fleet)
+        node = suite.node(1)
+        cluster_id = await cluster_of(node, p)
+        p.kill()
+        for statements in (("STOP REPLICA", "SET GLOBAL read_only = OFF"), ("RESET REPLICA ALL",)):
+            await r1.execute(*statements)
+            assert (await probe(node, r1)).cluster_id == cluster_id
+            writer = await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
+            assert writer.severity == analysis_pb2.SEVERITY_CRITICAL
+            dead = await finding_of(node, p, analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
+            assert dead.actionable
+            assert dead.severity == analysis_pb2.SEVERITY_CRITICAL
+
+        await r2.execute("STOP REPLICA", "RESET REPLICA ALL")  # As in a pair, no replica is left.
+        await finding_of(node, p, analysis_pb2.FINDING_KIND_DEAD_PRIMARY_WITHOUT_REPLICAS)
+        await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("reset", [(), ("RESET REPLICA ALL",)], ids=["stopped", "reset"])
+async def test_remedy_publishes_the_replica_of_a_pair_that_was_promoted_by_hand(
+    lab: Lab, tmp_path: Path, reset: tuple[str, ...]
+) -> None:
+    fleet = await lab.deploy("p -> r1")
+    p, r1 = fleet
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await suite.settled(fleet)
+        node = suite.node(1)
+        off = registry_pb2.SetSettingRequest(
+            request_id=str(uuid.uuid4()), owner="ada", reason="test", name="recoveries", value="off"
+        )
+        await node.registry.SetSetting(off, timeout=10)
+        p.kill()
+        await r1.execute("STOP REPLICA", *reset, "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
+        writer = await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
+        assert f"primacy failover {p.endpoint} --to {r1.endpoint}" in str(writer)
+
+        request = recovery_pb2.StartFailoverRequest(cluster=p.endpoint, target=endpoint(r1))
+        await node.recovery.StartFailover(request, timeout=20)
+        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_FORCED_TAKEOVER, p)
+        assert r1.endpoint in await node.primaries(), failover

@@ -91,6 +91,9 @@ CASES = [
     pytest.param((P, replace(R1, read_only=False), R2), {A.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),
     pytest.param((P, replace(R1, read_only=None), R2), {}, id="not-known-to-be-writable"),
     pytest.param((replace(P, group=MULTI), replace(FORMER, group=MULTI), R1), {}, id="several-primaries-of-a-group"),
+    pytest.param(
+        (P, R1, replace(R2, read_only_write_time=START)), {A.UNPUBLISHED_WRITER: ["db2"]}, id="privileged-writes"
+    ),
     pytest.param((P, R1, R2, FORMER), {A.SEVERAL_PRIMARIES: ["db9"]}, id="former-primary-came-back"),
     pytest.param((P, R1, R2, FENCED), {A.DETACHED: ["db9"]}, id="follows-no-server"),
     pytest.param((P, R1, DETACHED), {A.DETACHED: ["db2"]}, id="detached"),
@@ -479,4 +482,4 @@ def test_a_notice_keeps_its_begin_and_only_begin_and_end_are_changes() -> None:
 def test_every_kind_is_rated_and_the_first_are_critical() -> None:
     by_severity = [rating_of(kind).severity for kind in A]
     assert by_severity == sorted(by_severity, reverse=True)
-    assert by_severity.count(Severity.CRITICAL) == 3
+    assert by_severity.count(Severity.CRITICAL) == 4
