@@ -127,7 +127,6 @@ async def fence_by_hooks(
         except GivenUp as given_up:
             refusals.append(f"fencing hook {hook.hook.name} was not called: {given_up}")
             break
-        guard.check(nanoseconds(hook.hook.timeout))
         outcome = await call(hook)
         if outcome.succeeded:
             said = f"fenced by {hook.hook.name} ({outcome.text}), after: {'; '.join(refusals)}"

@@ -27,8 +27,10 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.key import InstanceKey
 
-LONGEST: Final = timedelta(seconds=25)
-"""Longest timeout of an attempt; with the time around it, it fits the longest hold."""
+LONGEST: Final = timedelta(days=1)
+"""Longest timeout of an attempt."""
+_LONGEST_HOLD: Final = timedelta(seconds=30)
+"""The limit of consensus. A hook may outlast its hold: unlike a statement, it is stopped when the lease is lost."""
 DEFAULT_TIMEOUT: Final = timedelta(seconds=10)
 DEFAULT_ATTEMPTS: Final = 3
 MOST_ATTEMPTS: Final = 10
@@ -129,8 +131,8 @@ class Hook:
         return min(_PAUSE * (attempt - 1), _LONGEST_PAUSE)
 
     def hold(self, attempt: int) -> timedelta:
-        """Return the hold of an attempt: its pause, its timeout, and a margin."""
-        return self.pause_before(attempt) + self.timeout + _SPARE
+        """Return the hold of an attempt: its pause, its timeout and a margin, as far as consensus allows."""
+        return min(self.pause_before(attempt) + self.timeout + _SPARE, _LONGEST_HOLD)
 
     def idempotency_key(self, recovery_id: str) -> str:
         """Return a UUID that is the same for all attempts in one recovery, even under different leaders."""
@@ -206,6 +208,11 @@ class HookFacts:
         return _COMMANDS.get(self.recovery.kind, "")
 
     @property
+    def failure_type(self) -> str:
+        """Orchestrator's name of the finding; like orchestrator, `DeadMaster` for every requested promotion."""
+        return "DeadMaster" if self.command else self.recovery.orchestrator_code
+
+    @property
     def loss(self) -> Loss | None:
         return self.recovery.loss
 
@@ -243,7 +250,7 @@ def _fact(name: str, value: Callable[[HookFacts], object], orchestrator: str = "
 
 
 _FACTS: Final = (
-    _fact("FAILURE_TYPE", lambda f: f.recovery.orchestrator_code, "FAILURE_TYPE", "failureType"),
+    _fact("FAILURE_TYPE", lambda f: f.failure_type, "FAILURE_TYPE", "failureType"),
     _fact("INSTANCE_TYPE", lambda f: f.instance_type, "INSTANCE_TYPE", "instanceType"),
     _fact("IS_PRIMARY", lambda f: f.instance_type == _PRIMARY, "IS_MASTER", "isMaster"),
     _fact("IS_CO_PRIMARY", lambda f: f.instance_type == "co-master", "IS_CO_MASTER", "isCoMaster"),

@@ -1,4 +1,4 @@
-"""Calls hooks while the lease is valid; the hold in the step's intent covers the call.
+"""Calls hooks while the lease is valid; the runner cancels a call when the lease is lost.
 
 A hook is a program, started without a shell, whose whole process group is killed at the timeout; a `HookService` of the
 user; or a URL. Redirects are not followed, because only configured addresses may receive events. Programs receive the
@@ -37,7 +37,7 @@ from services.recovery.core.hooks import (
     last_lines,
     substituted,
 )
-from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
 from services.recovery.core.trace import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
@@ -62,7 +62,7 @@ def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
         node=recovery.node,
         recovery_id=recovery.recovery_id,
         kind=recovery.kind,
-        failure_type=recovery.orchestrator_code,
+        failure_type=facts.failure_type,
         failure_description=facts.description,
         instance_type=facts.instance_type,
         command=facts.command,
@@ -294,7 +294,7 @@ class HookCaller:
         assert isinstance(command, HookCommand)
         call = command.call
         await asyncio.sleep(call.hook.pause_before(call.attempt).total_seconds())
-        guard.check(nanoseconds(call.hook.timeout))
+        guard.check(0)
         outcome = await self.call(call)
         if outcome.succeeded:
             return StepResult(command.step.number, StepState.DONE, outcome.text)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from datetime import timedelta
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -71,8 +70,6 @@ def _wrong_fencers(fencers: list[Hook]) -> Iterator[str]:
     """Yield the errors of fencing hooks, which run in order within one step and so have fewer options."""
     if any(each.background or each.on_failure is not None for each in fencers):
         yield "are called once each, and recovery waits for them: background and on_failure are not allowed"
-    if sum((each.timeout for each in fencers), timedelta()) > LONGEST:
-        yield f"take more than {LONGEST.total_seconds():g} s together"
 
 
 def _hook(point: HookPoint, message: pb.Hook) -> Hook:
@@ -80,7 +77,7 @@ def _hook(point: HookPoint, message: pb.Hook) -> Hook:
         raise _Wrong(("name",), "is not a name of letters, digits, `_`, `.` and `-`, at most 64")
     timeout = duration_from_proto(message.timeout) if message.HasField("timeout") else DEFAULT_TIMEOUT
     if not timeout > timeout * 0 or timeout > LONGEST:
-        raise _Wrong(("timeout",), f"is not between 0 and {LONGEST.total_seconds():g} s")
+        raise _Wrong(("timeout",), "is not between 0 and one day")
     on_failure = _ON_FAILURE.get(message.on_failure)
     if message.background and on_failure is OnFailure.ABORT:
         raise _Wrong(("on_failure",), "nothing waits for a hook in the background, so it cannot abort anything")

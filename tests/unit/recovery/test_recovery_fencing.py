@@ -124,11 +124,6 @@ async def test_cancelled_failover_asks_no_fencer_any_more() -> None:
             "on_failure are not allowed",
             id="repeated",
         ),
-        pytest.param(
-            '{"name":"a","timeout":"20s","exec":{"argv":["/x"]}},{"name":"b","grpc":{"endpoint":"h:1"}}',
-            "more than 25 s together",
-            id="too long together",
-        ),
     ],
 )
 def test_fencers_are_asked_once_each_within_one_step(fencers: str, problem: str) -> None:

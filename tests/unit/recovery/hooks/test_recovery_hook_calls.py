@@ -282,13 +282,11 @@ async def test_hook_is_not_called_under_a_lease_that_is_lost(caller: HookCaller,
     assert not touched.exists()
 
 
-async def test_hook_that_would_outlast_its_hold_is_not_called(caller: HookCaller) -> None:
+async def test_hook_may_outlast_its_hold(caller: HookCaller) -> None:
     hold_until_ns = boottime_ns() + nanoseconds(timedelta(seconds=5))
     guard = FakeLease(7, valid_for=timedelta(seconds=1)).guard().for_step(hold_until_ns)
 
-    with pytest.raises(LeaseLost, match="hold"):
-        await caller.carry_out(command(call(RunProgram(("/bin/true",)))), guard)
-    done = await caller.carry_out(command(call(RunProgram(("/bin/true",)), timedelta(seconds=2))), guard)
+    done = await caller.carry_out(command(call(RunProgram(("/bin/true",)), timedelta(minutes=5))), guard)
     assert (done.number, done.state) == (4, StepState.DONE)
 
 

@@ -77,7 +77,7 @@ def test_hook_has_its_turn_until_its_outcome_is_known(states: tuple[StepState, .
     assert [f"{each.hook.name} {each.attempt}" for each in due((FIRST, SECOND), steps)] == left
 
 
-def test_longest_hook_fits_the_longest_hold_in_every_attempt() -> None:
+def test_hold_of_a_long_hook_stays_within_the_limit_of_consensus() -> None:
     longest = hook(HookPoint.PRE_FAILOVER, "x", OnFailure.RETRY, timeout=LONGEST)
 
     assert max(longest.hold(attempt) for attempt in range(1, 11)) <= timedelta(seconds=30)

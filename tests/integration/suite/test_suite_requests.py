@@ -1,0 +1,32 @@
+"""Recoveries that an operator requests: real servers, a suite of one node."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from tests.integration.suite.test_suite_one_writer import ended
+from tests.support.eventually import eventually
+from tests.support.lab import Lab
+from tests.support.suite import Suite
+
+pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
+
+
+async def test_hook_of_a_switchover_receives_dead_master_and_may_outlast_its_hold(lab: Lab, tmp_path: Path) -> None:
+    output, hooks = tmp_path / "output", tmp_path / "hooks.json"
+    argv = ["/bin/sh", "-c", f'sleep 31; echo "$0 $1" > {output}', "{failureType}", "{command}"]
+    hooks.write_text(json.dumps({"pre_failover": [{"name": "slow", "exec": {"argv": argv}, "timeout": "300s"}]}))
+    fleet = await lab.deploy("p -> r1")
+    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_RECOVERY_HOOKS_FILE": str(hooks)}) as suite:
+        await suite.settled(fleet)
+        await suite.node(1).recovery.StartSwitchover(
+            pb.StartSwitchoverRequest(cluster=fleet.primary.endpoint), timeout=20
+        )
+        await eventually(output.exists, within=90, message=suite.logs)
+        switchover = await ended(suite, pb.RECOVERY_KIND_SWITCHOVER, fleet.primary)
+        assert switchover.state == pb.Recovery.STATE_SUCCEEDED, switchover
+        assert output.read_text() == "DeadMaster graceful-master-takeover\n"
