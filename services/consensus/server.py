@@ -27,7 +27,7 @@ from services.consensus.settings import ConsensusSettings
 from services.consensus.transport.forward import Forwarder, MethodTable
 from services.consensus.transport.handshake import MemberRemoved, PeerRefused, StoreForgotten, VersionMismatch
 from services.shared.runtime.clock import boot_id
-from services.shared.runtime.errors import InvalidField, NoLeader, NotLeader
+from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader, NotLeader
 from services.shared.runtime.forwarding import ForwardInterceptor
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.status import COMMON_ERRORS, ErrorRule, ErrorTable
@@ -64,6 +64,7 @@ ERRORS: Final[ErrorTable] = {
     errors.HoldOpen: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "HOLD_OPEN"),
     errors.Downtimed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "DOWNTIMED"),
     errors.RecoveriesDisabled: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERIES_DISABLED"),
+    EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     errors.PolicyChanged: ErrorRule(grpc.StatusCode.ABORTED, "POLICY_CHANGED"),
     errors.IndexNotApplied: ErrorRule(grpc.StatusCode.UNAVAILABLE, "INDEX_NOT_APPLIED", _RETRY),
     errors.Contradiction: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "CONTRADICTION", _BAD_REQUEST),

@@ -28,6 +28,10 @@ ReasonOption = Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the
 CatchUpOption = Annotated[
     str, typer.Option(metavar="DURATION", help="Longest time for the new primary to apply its relay log.")
 ]
+ExpectEpochOption = Annotated[
+    int | None,
+    typer.Option(min=0, metavar="N", help="Refuse if the cluster has another epoch; default: the one at the start."),
+]
 SkipHooksOption = Annotated[bool, typer.Option("--skip-hooks", help="Skip all hooks except fencing hooks.")]
 
 

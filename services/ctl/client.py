@@ -390,3 +390,11 @@ async def blocked_findings(suite: Suite) -> list[recovery_pb2.BlockedFinding] | 
     except CtlError:
         return None
     return list(response.blocked)
+
+
+async def expected_epoch(suite: Suite, cluster: str, given: int | None) -> int:
+    """Return the epoch for a request: the given one, else the current one, so that no retry hits a new primary."""
+    if given is not None:
+        return given
+    request = recovery_pb2.GetEpochRequest(cluster=cluster)
+    return (await suite.leader(RECOVERY.call(lambda stub: stub.GetEpoch, request))).epoch

@@ -3,6 +3,9 @@
 A request bypasses the gates that protect from automatic mistakes (downtime, anti-flapping, a failed attempt), never
 those that prevent two writable servers (lease, policy, an open recovery).
 
+A request is for one epoch of its cluster: the one that the caller names, else the one at its arrival. Consensus checks
+the epoch again in the log entry that registers the recovery, so no other recovery can replace the primary in between.
+
 A topology change runs exactly the steps of its plan. Its record is that of a recovery: one at a time per cluster,
 adopted by the next leader if this one is lost, and subject to the same policies.
 """
@@ -29,7 +32,7 @@ from services.recovery.core.model.errors import (
 )
 from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.situation import Situation, dead_between, descendants_below
@@ -40,7 +43,7 @@ from services.recovery.node import RecoveryNode
 from services.recovery.recoveries import Recoveries
 from services.shared.registry.items import Scope, author
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown
+from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -63,19 +66,33 @@ class Requests:
         self._recoveries = recoveries
         self._gates = gates
 
-    async def start(self, failed: InstanceKey, request_id: str, terms: Terms, requested_by: str) -> Recovery:
+    async def start(
+        self,
+        failed: InstanceKey,
+        request_id: str,
+        terms: Terms,
+        requested_by: str,
+        expected: Precondition = UNCONDITIONAL,
+    ) -> Recovery:
         """Start the requested recovery of an instance; return it as registered."""
         known = self._state.records.get(request_id) if request_id else None
         if known is not None:
             return known.recovery
         self._node.require_may_act()
         failed = self._state.snapshot.known_as(failed)
+        epoch = self._require_epoch(str(failed), expected.epoch)
         finding = self._recoverable(failed)
         recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, requested_by)
-        return await self._start(replace(recovery, terms=terms))
+        return await self._start(replace(recovery, terms=terms), epoch)
 
     async def start_on(
-        self, cluster: str, kind: RecoveryKind, terms: Terms, request_id: str, requested_by: str
+        self,
+        cluster: str,
+        kind: RecoveryKind,
+        terms: Terms,
+        request_id: str,
+        requested_by: str,
+        expected: Precondition = UNCONDITIONAL,
     ) -> tuple[Recovery, FailoverPlan | None]:
         """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
 
@@ -87,37 +104,69 @@ class Requests:
         if known is not None:
             return known.recovery, None
         self._node.require_may_act()
-        planned = await self.plan_on(cluster, kind, terms)
+        epoch = self._require_epoch(cluster, expected.epoch)
+        planned = await self.plan_on(cluster, kind, terms, expected)
         if planned.refusal is not None or planned.chosen is None:
             reasons = {str(each.instance): each.reason for each in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
             raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, reasons)
+        if self._known_as(expected.target) not in (None, planned.chosen):
+            reason = f"the plan has changed: {planned.chosen} would be promoted, not {expected.target}"
+            raise PlanRefused(str(planned.failed), PlanRefusal.TARGET_NOT_PROMOTABLE, reason)
         primary, of = self._primary_of(cluster)
-        terms = replace(terms, target=self._known_as(terms.target))
+        terms = replace(terms, target=self._target(primary, terms, expected))
         recovery = requested_recovery(
             self._node, of, primary, kind, terms, recovery_id=request_id, started_by=requested_by
         )
-        return await self._start(recovery), planned
+        return await self._start(recovery, epoch), planned
 
-    async def plan_on(self, cluster: str, kind: RecoveryKind, terms: Terms) -> FailoverPlan:
+    async def plan_on(
+        self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
+    ) -> FailoverPlan:
         """Return the plan that `start_on` would use; changes nothing."""
+        self._require_epoch(cluster, expected.epoch)
         primary, _ = self._primary_of(cluster)
         situation = replace(
             await self._refresh(primary),
             kind=kind,
-            target=self._known_as(terms.target),
+            target=self._target(primary, terms, expected),
             any_target=terms.choose_target,
             start_replication=terms.start_replication,
             catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
         )
         return self._dry_run(situation, terms)
 
-    async def start_rejoin(self, instance: InstanceKey, request_id: str, requested_by: str) -> Recovery:
+    def _target(self, primary: Instance, terms: Terms, expected: Precondition) -> InstanceKey | None:
+        """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
+        replica = None if expected.target is None else self._state.snapshot.at(expected.target)
+        if terms.target is None and replica is not None and primary.key in replica.sources:
+            return replica.key
+        return self._known_as(terms.target)
+
+    def epoch_of(self, cluster: str) -> int:
+        """Return the epoch of a cluster, given its ID, its alias or a member; 0 = it is unknown or not published."""
+        try:
+            primary = self._state.primaries.get(self._state.cluster_of(cluster))
+        except ClusterUnknown:
+            return 0
+        return 0 if primary is None else primary.epoch
+
+    def _require_epoch(self, cluster: str, expected: int | None) -> int:
+        """Return the epoch of a cluster, or raise `EpochChanged` if the caller saw another one."""
+        epoch = self.epoch_of(cluster)
+        if expected is not None and expected != epoch:
+            raise EpochChanged(epoch, expected)
+        return epoch
+
+    async def start_rejoin(
+        self, instance: InstanceKey, request_id: str, requested_by: str, expected: Precondition = UNCONDITIONAL
+    ) -> Recovery:
         """Make a server that came back a replica of the current primary; return the recovery as registered."""
         known = self._state.records.get(request_id) if request_id else None
         if known is not None:
             return known.recovery
         self._node.require_may_act()
+        epoch = self._require_epoch(str(instance), expected.epoch)
         found = self._instance(instance)
         primary = self._state.primaries.get(found.cluster_id)
         planned = await self.plan(found.key, RecoveryKind.REJOIN)
@@ -126,7 +175,7 @@ class Requests:
             raise PlanRefused(
                 str(found.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
             )
-        return await self._start(rejoin(self._node, primary, found, request_id, requested_by))
+        return await self._start(rejoin(self._node, primary, found, request_id, requested_by), epoch)
 
     async def _plan_rejoin(self, situation: Situation, target: InstanceKey | None) -> FailoverPlan:
         """Plan a rejoin to the primary in the directory, which is read again with its replicas."""
@@ -166,9 +215,9 @@ class Requests:
         except LeaseLost as error:
             raise DependencyUnavailable("recovery", str(error)) from None
 
-    async def _start(self, recovery: Recovery) -> Recovery:
+    async def _start(self, recovery: Recovery, epoch: int) -> Recovery:
         self._policies.require(recovery.cluster_id, recovery.failed)
-        return await self._recoveries.request(recovery)
+        return await self._recoveries.request(replace(recovery, expected_epoch=epoch))
 
     def _recoverable(self, failed: InstanceKey) -> Finding:
         finding = self._state.findings.get(failed)
@@ -242,6 +291,7 @@ class Requests:
     async def plan_change(self, request: ChangeRequest) -> ChangePlan:
         """Plan a topology change from new readings of the servers, without changing anything."""
         instance = self._instance(request.instance)
+        self._require_epoch(instance.cluster_id, request.expected_epoch)
         target = None if request.target is None else self._instance(request.target).key
         request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
         entry = self._state.primaries.get(instance.cluster_id)
@@ -265,11 +315,13 @@ class Requests:
         if known is not None and known.recovery.change is not None:
             return known.recovery
         self._node.require_may_act()
+        epoch = self.epoch_of(str(request.instance))
         plan = await self.plan_change(request)
         if plan.refusal is not None:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
         self._check_steps(plan, request)
-        return await self._recoveries.request(requested_change(self._node, plan, request), until_end=True)
+        recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
+        return await self._recoveries.request(recovery, until_end=True)
 
     def _check_steps(self, plan: ChangePlan, request: ChangeRequest) -> None:
         if not plan.cluster_id:

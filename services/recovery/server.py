@@ -30,7 +30,7 @@ from services.recovery.requests import Requests
 from services.shared.registry.policy import policy_to_proto
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import DependencyUnavailable, DomainError, InvalidField, NotLeader
+from services.shared.runtime.errors import DependencyUnavailable, DomainError, EpochChanged, InvalidField, NotLeader
 from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
 from services.shared.runtime.mapping import duration_from_proto, time_to_proto
 from services.shared.runtime.paging import Place, page_of
@@ -56,6 +56,7 @@ def _refusals(error: DomainError) -> tuple[Message, ...]:
 ERRORS: Final[ErrorTable] = {
     ChangeRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "CHANGE_REFUSED"),
     InMaintenance: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "IN_MAINTENANCE"),
+    EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     errors.RecoveryUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN"),
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),
@@ -116,6 +117,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
                 convert_requests.request_id_from_proto(request.request_id, "request_id"),
                 Terms(catch_up_timeout=convert_requests.timeout_from_proto(request), skip_hooks=request.skip_hooks),
                 _who(request),
+                convert_requests.precondition_from_request(request),
             )
         return pb.StartRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
@@ -128,7 +130,9 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         instance = key_from_request(request.instance, "instance")
         request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
         with self._noting("StartRejoin", _who(request), instance=instance):
-            recovery = await self._app.requests.start_rejoin(instance, request_id, _who(request))
+            recovery = await self._app.requests.start_rejoin(
+                instance, request_id, _who(request), convert_requests.precondition_from_request(request)
+            )
         return pb.StartRejoinResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartSwitchover(self, request: pb.StartSwitchoverRequest, context: Any) -> pb.StartSwitchoverResponse:
@@ -139,11 +143,14 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         self, request: pb.StartFailoverRequest | pb.StartSwitchoverRequest, kind: RecoveryKind, terms: Terms
     ) -> dict[str, Any]:
         cluster = _required(request.cluster, "cluster", "the id of a cluster, or its exact alias")
+        expected = convert_requests.precondition_from_request(request)
         if request.validate_only:
-            return {"plan": convert.plan_to_proto(await self._app.requests.plan_on(cluster, kind, terms))}
+            return {"plan": convert.plan_to_proto(await self._app.requests.plan_on(cluster, kind, terms, expected))}
         request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
         with self._noting(type(request).__name__.removesuffix("Request"), _who(request), cluster=cluster):
-            recovery, plan = await self._app.requests.start_on(cluster, kind, terms, request_id, _who(request))
+            recovery, plan = await self._app.requests.start_on(
+                cluster, kind, terms, request_id, _who(request), expected
+            )
         return {
             "recovery": convert.recovery_to_proto(recovery),
             "plan": convert.plan_to_proto(plan) if plan is not None else None,
@@ -202,8 +209,12 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def ListProtection(self, request: pb.ListProtectionRequest, context: Any) -> pb.ListProtectionResponse:
         return pb.ListProtectionResponse(clusters=self._protection())
 
+    async def GetEpoch(self, request: pb.GetEpochRequest, context: Any) -> pb.GetEpochResponse:
+        self._refer_to_leader(context)
+        return pb.GetEpochResponse(epoch=self._app.requests.epoch_of(request.cluster))
+
     def _refer_to_leader(self, context: Any) -> None:
-        """Raise `NotLeader` on a follower, which does not know what blocks a finding at the leader."""
+        """Raise `NotLeader` on a follower, whose blockers and directory may differ from the leader's."""
         leader = self._app.node.state.leadership
         if leader.recovery_endpoint and not leader.local and NEVER not in tuple(context.invocation_metadata() or ()):
             raise NotLeader(leader.leader, leader.recovery_endpoint)

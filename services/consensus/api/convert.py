@@ -137,6 +137,7 @@ def register_from_proto(request: pb.RegisterRecoveryRequest) -> RegisterRecovery
         steps=_steps_from_request(request.steps, ["steps"] * len(request.steps)),
         automatic=request.automatic,
         policy_revision=_index_from_request(request.policy_revision, "policy_revision"),
+        expected_epoch=request.expected_epoch if request.HasField("expected_epoch") else None,
     )
 
 

@@ -14,8 +14,15 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import topology_pb2 as pb
 
-from services.ctl.arguments import OnlyClusterArgument, RequestIdOption, fields_of, parse_request_id
-from services.ctl.client import DISCOVERY, TOPOLOGY, Method, RequestT
+from services.ctl.arguments import (
+    ExpectEpochOption,
+    OnlyClusterArgument,
+    RequestIdOption,
+    fields_of,
+    parse_instance,
+    parse_request_id,
+)
+from services.ctl.client import DISCOVERY, TOPOLOGY, Method, RequestT, expected_epoch
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import Exit
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester, with_parameters_of
@@ -49,12 +56,19 @@ class ChangeOptions(OptionGroup):
 
     fields: dict[str, Any]
     plan: bool
+    epoch: int | None
 
     @classmethod
-    def of(cls, plan: PlanOption = False, reason: ReasonOption = "", request_id: RequestIdOption = "") -> ChangeOptions:
+    def of(
+        cls,
+        plan: PlanOption = False,
+        reason: ReasonOption = "",
+        expect_epoch: ExpectEpochOption = None,
+        request_id: RequestIdOption = "",
+    ) -> ChangeOptions:
         """Parse the options; raise `CtlError` if the request id is not a UUID."""
         origin = {"request_id": parse_request_id(request_id), "reason": reason, "requested_by": requester()}
-        return cls({**origin, "validate_only": plan}, plan)
+        return cls({**origin, "validate_only": plan}, plan, expect_epoch)
 
 
 def changing(
@@ -76,7 +90,11 @@ def changing(
         async def change(common: ChangeOptions, session: CommandSession, **given: Any) -> Exit:
             # `--timeout` is that of the whole call.
             named = {"timeout" if name == "wait" else name: value for name, value in given.items()}
-            asked = request(**fields_of(request, named), **common.fields)
+            fields = {**fields_of(request, named), **common.fields, "expected_epoch": common.epoch}
+            if not common.plan:
+                member = str(parse_instance(named["instance"]))
+                fields["expected_epoch"] = await expected_epoch(session.suite, member, common.epoch)
+            asked = request(**fields)
             return await _carry(session, method, asked, plan=common.plan)
 
         return command(app, name, timeout=DEFAULT_TIMEOUT)(with_parameters_of(declared, change))

@@ -9,23 +9,30 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.ctl.arguments import (
     CatchUpOption,
+    ExpectEpochOption,
     ReasonOption,
     RequestIdOption,
     SkipHooksOption,
     WaitOption,
     WaitTimeoutOption,
     parse_endpoint,
+    parse_instance,
     parse_optional_span,
     parse_request_id,
     parse_seconds,
 )
-from services.ctl.client import RECOVERY
+from services.ctl.client import RECOVERY, expected_epoch
 from services.ctl.commands.recoveries import show_started
 from services.ctl.failure import Exit
 from services.ctl.session import CommandSession, command, requester
+from services.ctl.text import line
 from services.ctl.views.plan import plan_lines
+from services.shared.topology.key import InstanceKey
 
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
+ExpectTargetOption = Annotated[
+    str, typer.Option(metavar="HOST:PORT", help="The new primary that --plan showed; refuse if it cannot be promoted.")
+]
 PlanOption = Annotated[bool, typer.Option("--plan", help="Show what would be done without doing it.")]
 
 
@@ -44,6 +51,8 @@ async def switchover(
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
     plan: PlanOption = False,
+    expect_target: ExpectTargetOption = "",
+    expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
@@ -67,9 +76,11 @@ async def switchover(
         reason=reason,
         skip_hooks=skip_hooks,
         validate_only=plan,
+        expected_target=parse_endpoint(expect_target) if expect_target else None,
+        expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartSwitchover, request))
-    return await _show(session, answer, wait_s)
+    return await _show(session, answer, request.expected_epoch, wait_s)
 
 
 @command(timeout="10s")
@@ -86,6 +97,8 @@ async def failover(
     reason: ReasonOption = "",
     skip_hooks: SkipHooksOption = False,
     plan: PlanOption = False,
+    expect_target: ExpectTargetOption = "",
+    expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
@@ -106,20 +119,28 @@ async def failover(
         reason=reason,
         skip_hooks=skip_hooks,
         validate_only=plan,
+        expected_target=parse_endpoint(expect_target) if expect_target else None,
+        expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartFailover, request))
-    return await _show(session, answer, wait_s)
+    return await _show(session, answer, request.expected_epoch, wait_s)
 
 
 async def _show(
     session: CommandSession,
     answer: pb.StartSwitchoverResponse | pb.StartFailoverResponse,
+    epoch: int,
     wait_s: float | None,
 ) -> Exit:
     if answer.HasField("recovery"):
         return await show_started(session, answer.recovery, wait_s)
-    session.show(lambda: plan_lines(answer.plan), answer.plan)
-    return Exit.REFUSED if answer.plan.refusal or not answer.plan.HasField("chosen") else Exit.OK
+    plan = answer.plan
+    if plan.refusal or not plan.HasField("chosen"):
+        session.show(lambda: plan_lines(plan), plan)
+        return Exit.REFUSED
+    options = f"--expect-epoch {epoch} --expect-target {InstanceKey(plan.chosen.host, plan.chosen.port)}"
+    session.show(lambda: [*plan_lines(plan), line(f"to run this plan, replace --plan with {options}")], plan)
+    return Exit.OK
 
 
 @command(timeout="10s")
@@ -127,6 +148,7 @@ async def recover(
     session: CommandSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The failed primary.")],
     skip_hooks: SkipHooksOption = False,
+    expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
@@ -144,6 +166,7 @@ async def recover(
         requested_by=requester(),
         skip_hooks=skip_hooks,
     )
+    request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
     started = (await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRecovery, request))).recovery
     return await show_started(session, started, limit_s if wait else None)
 
@@ -152,6 +175,7 @@ async def recover(
 async def rejoin(
     session: CommandSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The former primary or lost replica.")],
+    expect_epoch: ExpectEpochOption = None,
     wait: WaitOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
@@ -166,5 +190,6 @@ async def rejoin(
     request = pb.StartRejoinRequest(
         request_id=parse_request_id(request_id), instance=parse_endpoint(instance), requested_by=requester()
     )
+    request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
     started = (await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRejoin, request))).recovery
     return await show_started(session, started, limit_s if wait else None)

@@ -315,7 +315,7 @@ def primary_to_replace(
         name: The cluster as named in the request: its ID, its alias, or a member.
 
     Raises:
-        PlanRefused: The primary is not known; or a dead server was named that is no longer the primary.
+        PlanRefused: The primary is not known; or a dead or replaced one was named that is no longer the primary.
     """
     endpoint = endpoint_in(name)
     named = None if endpoint is None else snapshot.known_as(endpoint)
@@ -323,7 +323,9 @@ def primary_to_replace(
     found = (snapshot.at(key) for key in known if key is not None)
     primary = next((each for each in found if each is not None), None)
     dead = _dead_sources(cluster.cluster_id, snapshot)
-    if primary is not None and named in dead and named != primary.key:
+    formers = (snapshot.at(former.endpoint) for former in (listed.former if listed is not None else ()))
+    replaced = [former.key for former in formers if former is not None and not former.sources]
+    if primary is not None and named in (*dead, *replaced) and named != primary.key:
         reason = f"{named} is not the primary of its cluster: {primary.key} is; name {primary.key} to replace it"
         raise PlanRefused(name, PlanRefusal.PRIMARY_NOT_FOUND, reason)
     if primary is not None:

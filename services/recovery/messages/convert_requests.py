@@ -16,7 +16,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.core.gates.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
-from services.recovery.core.model.recovery import RecoverySelection, Terms
+from services.recovery.core.model.recovery import Precondition, RecoverySelection, Terms
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
 from services.shared.registry.items import Registry, Scope
 from services.shared.runtime.errors import InvalidField
@@ -60,6 +60,13 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
         return terms
     starts = request.start_replication or not request.HasField("start_replication")
     return replace(terms, choose_target=request.choose_target, start_replication=starts)
+
+
+def precondition_from_request(request: Timed | pb.StartRejoinRequest) -> Precondition:
+    epoch = request.expected_epoch if request.HasField("expected_epoch") else None
+    if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.HasField("expected_target"):
+        return Precondition(epoch, key_from_request(request.expected_target, "expected_target"))
+    return Precondition(epoch)
 
 
 def _channel(name: str, field: str) -> str:

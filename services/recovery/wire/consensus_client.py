@@ -38,6 +38,7 @@ from services.shared.runtime.errors import (
     ClusterUnknown,
     DependencyUnavailable,
     DomainError,
+    EpochChanged,
     InstanceUnknown,
     InvalidField,
     StaleFencingToken,
@@ -86,6 +87,7 @@ class ConsensusClient:
             steps=[step_record_to_proto(step) for step in steps],
             automatic=recovery.started_by == AUTOMATIC,
             policy_revision=policy_revision,
+            expected_epoch=recovery.expected_epoch,
         )
         response = await _call(recovery, self.records.RegisterRecovery(request, **_within()))
         return record_from_proto(response.record)
@@ -273,6 +275,8 @@ def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
     match remote.reason:
         case "RECOVERY_OPEN":
             raise RecoveryOpen(facts.get("cluster_id", cluster_id), facts.get("recovery_id", ""))
+        case "EPOCH_CHANGED":
+            raise EpochChanged(int(facts["current"]), int(facts["expected"]))
         case "ANTI_FLAPPING":
             raise AntiFlapping(cluster_id)
         case "STALE_FENCING_TOKEN":

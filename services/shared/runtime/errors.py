@@ -114,3 +114,14 @@ class RevisionCompacted(DomainError):
 
     def __str__(self) -> str:
         return f"changes before revision {self.oldest} were deleted; list, then watch again"
+
+
+@dataclass
+class EpochChanged(DomainError):
+    """The primary of a cluster has changed since the caller saw it."""
+
+    current: int
+    expected: int
+
+    def __str__(self) -> str:
+        return f"the primary has changed: the cluster is in epoch {self.current}, not {self.expected}; nothing was done"

@@ -135,6 +135,9 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
         async def Plan(self, request: Any, _: Any) -> recovery_pb2.PlanResponse:
             return node.answer("Plan", request)  # type: ignore[no-any-return]
 
+        async def GetEpoch(self, request: Any, _: Any) -> recovery_pb2.GetEpochResponse:
+            return recovery_pb2.GetEpochResponse(epoch=3)
+
         async def StartRecovery(self, request: Any, _: Any) -> recovery_pb2.StartRecoveryResponse:
             return node.answer("StartRecovery", request)  # type: ignore[no-any-return]
 

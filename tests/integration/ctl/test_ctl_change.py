@@ -45,6 +45,7 @@ COMMANDS: list[tuple[list[str], str, dict[str, Any]]] = [
     (["take-siblings", "a"], "TakeSiblings", {"pattern": ""}),
     (["make-co-primary", "a"], "MakeCoPrimary", {}),
     (["detach", "a"], "Detach", {}),
+    (["detach", "a", "--expect-epoch", "0"], "Detach", {"expected_epoch": 0}),
     (["reattach", "a"], "Reattach", {}),
     (["replication", "start", "a", "--wait", "3s"], "StartReplication", {"timeout": "3s"}),
     (["replication", "stop", "a", "--drain"], "StopReplication", {"nicely": True}),

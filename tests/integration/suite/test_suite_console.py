@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import grpc
 import pytest
 from playwright.async_api import Page, expect
+from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.nodes import Service
 from tests.support.browser import chromium
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
-from tests.support.outcome import source_of
+from tests.support.outcome import source_of, writable
 from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
@@ -58,6 +60,29 @@ async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: L
         successor = next(each for each in fleet if each.endpoint == second)
         assert await successor.variable("read_only") == "OFF"
         await expect(page.locator(f"[data-server='{killed.endpoint}'] .details")).to_contain_text("refused")
+
+
+async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_primary(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+        await suite.settled(fleet)
+        node, page = suite.node(1), await browser.new_page()
+        await page.goto(f"http://{node.node.endpoint(Service.GATEWAY)}/")
+        await page.locator(".cluster-row").click()
+        await page.get_by_role("button", name="Failover").click()
+        await page.get_by_label("Reason").fill("test")
+
+        fleet.primary.kill()
+        successor = await eventually(lambda: _primary(page, fleet.primary), within=30, message=suite.logs)
+        await page.get_by_role("button", name="Force the failover").click()
+        await expect(page.locator("dialog .result")).to_contain_text("the primary has changed", timeout=_WITHIN_MS)
+
+        with pytest.raises(grpc.aio.AioRpcError, match="is not the primary of its cluster"):
+            await node.recovery.StartFailover(recovery_pb2.StartFailoverRequest(cluster=fleet.primary.endpoint))
+        assert [server.endpoint for server in await writable(fleet.replicas)] == [successor]
+        assert len(await node.recoveries()) == 1
 
 
 async def _primary(page: Page, former: LabInstance) -> str | None:

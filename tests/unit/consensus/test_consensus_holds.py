@@ -10,6 +10,7 @@ from services.consensus.core.state.commands import (
     CloseRecovery,
     GrantLease,
     Phase,
+    PublishPrimary,
     RecordSteps,
     RegisterRecovery,
     StepWrite,
@@ -17,7 +18,7 @@ from services.consensus.core.state.commands import (
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.recovery_record import Hold, RecoveryRecord
 from services.consensus.core.state.registry import Item
-from services.shared.runtime.errors import StaleFencingToken
+from services.shared.runtime.errors import EpochChanged, StaleFencingToken
 from tests.support.machine_script import GRANT, Script, origin
 from tests.support.registry_commands import begin_downtime, end_downtime, set_policy, set_setting
 
@@ -201,3 +202,20 @@ def test_repeated_registration_is_answered_though_it_would_be_forbidden_now(gate
     first = gated.apply(automatic())
     gated.apply(set_setting(origin("q1"), "recoveries", "off"))
     assert gated.apply(automatic()) == first
+
+
+def test_recovery_is_registered_only_in_the_epoch_that_it_expects(gated: Script) -> None:
+    gated.apply(
+        PublishPrimary(
+            request_id="p1",
+            fencing_token=1,
+            cluster_id="c9",
+            alias="",
+            host="db2",
+            port=3306,
+            server_uuid="u",
+            recovery_id="",
+        )
+    )
+    assert gated.apply(RegisterRecovery("r9", 1, "c9", DB2, b"", 0, expected_epoch=0)) == EpochChanged(1, 0)
+    assert isinstance(gated.apply(RegisterRecovery("r9", 1, "c9", DB2, b"", 0, expected_epoch=1)), RecoveryRecord)

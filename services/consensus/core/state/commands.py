@@ -190,6 +190,7 @@ class RegisterRecovery(LogCommand, frozen=True):
         block_period_ms: Anti-flapping period; 0 = none.
         automatic: Not requested by an operator: downtimes and the global switch can block it.
         policy_revision: Revision of the policies that the caller has checked; 0 = not checked.
+        expected_epoch: Epoch that the cluster must have; None = not checked.
     """
 
     recovery_id: str
@@ -201,6 +202,7 @@ class RegisterRecovery(LogCommand, frozen=True):
     steps: tuple[StepWrite, ...] = ()
     automatic: bool = False
     policy_revision: int = 0
+    expected_epoch: int | None = None
 
 
 class AdoptRecovery(LogCommand, frozen=True):

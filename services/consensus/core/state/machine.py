@@ -82,7 +82,7 @@ from services.consensus.core.state.rows import (
     Row,
     canonical,
 )
-from services.shared.runtime.errors import DomainError, StaleFencingToken
+from services.shared.runtime.errors import DomainError, EpochChanged, StaleFencingToken
 
 RECOVERY_LEASE: Final = "recovery"
 """Name of the lease whose fencing token is required for all writes to the journal and the directory."""
@@ -276,11 +276,17 @@ class Machine:
             case RecordSteps():
                 return self.journal.record_steps(index, now_ms, command)
             case RegisterRecovery():
-                return self.journal.register(index, now_ms, command, self.registry.gate(now_ms, command))
+                refusal = self._changed_epoch(command) or self.registry.gate(now_ms, command)
+                return self.journal.register(index, now_ms, command, refusal)
             case AdoptRecovery():
                 return self.journal.adopt(index, command)
             case CloseRecovery():
                 return self.journal.close(index, now_ms, command)
+
+    def _changed_epoch(self, command: RegisterRecovery) -> EpochChanged | None:
+        primary, expected = self.directory.get(command.cluster_id), command.expected_epoch
+        current = 0 if primary is None else primary.epoch
+        return None if expected is None or expected == current else EpochChanged(current, expected)
 
     def _publish(self, index: int, now_ms: int, command: PublishPrimary) -> tuple[tuple[Change, ...], Result]:
         fingerprint = _fingerprint(command)

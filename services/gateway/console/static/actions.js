@@ -2,7 +2,7 @@
 
 import { call, stream } from './api.js';
 import { h } from './dom.js';
-import { asWords, fleet } from './fleet.js';
+import { asWords, fleet, get } from './fleet.js';
 import { lossText, stepList } from './plan.js';
 import { duration, endpoint, facts, href, mark, parsed, span } from './show.js';
 import { update } from './updates.js';
@@ -13,14 +13,18 @@ let current = null;
 const dialog = () => document.getElementById('action');
 const operator = () => fleet.caller?.name ?? '';
 
+const clusterOf = (name) => get('server', name)?.cluster;
+
 async function begin(action) {
   current = { ...action, phase: action.plan ? 'planning' : 'planned', id: crypto.randomUUID?.() ?? uuid(), steps: [] };
   const mine = current;
+  // The dialog may stay open during a failover: its request is only for the primary that the page shows now.
+  mine.expected = action.cluster ? { expected_epoch: get('primary', action.cluster)?.epoch ?? 0 } : {};
   dialog().showModal();
   update(focusFirst);
   if (!action.plan) return;
   try {
-    mine.planned = await action.plan();
+    mine.planned = await action.plan(mine.expected);
     mine.phase = mine.planned.refusal ? 'refused' : 'planned';
   } catch (error) {
     Object.assign(mine, { phase: 'refused', problem: error.message });
@@ -48,7 +52,7 @@ async function confirm(event) {
   mine.watching = new AbortController();
   if (mine.isRecorded) watch(mine, mine.watching.signal);
   try {
-    const answer = await mine.run({ request_id: mine.id, reason: given.reason }, given);
+    const answer = await mine.run({ request_id: mine.id, reason: given.reason, ...mine.expected }, given, mine.planned);
     if (!mine.isRecorded) mine.phase = 'ended';
     else if (answer.change) finish(mine, answer.change.state, answer.change.error);
   } catch (error) {
@@ -147,6 +151,7 @@ function fromFailoverPlan({ plan }) {
   return {
     refusal: code,
     reason: refusalReason,
+    chosen,
     steps,
     facts: [
       ['New primary', endpoint(chosen)],
@@ -169,8 +174,9 @@ const recovery = (method, title, verb, request, more = {}) =>
     title,
     verb,
     isRecorded: true,
-    plan: async () => fromFailoverPlan(await call(method, { ...request, validate_only: true })),
-    run: (given) => call(method, { ...request, ...given, requested_by: operator() }),
+    cluster: request.cluster,
+    plan: async (expected) => fromFailoverPlan(await call(method, { ...request, ...expected, validate_only: true })),
+    run: (given, _, { chosen }) => call(method, { ...request, ...given, expected_target: chosen, requested_by: operator() }),
     ...more,
   });
 
@@ -190,9 +196,10 @@ export const rejoin = (name) =>
   begin({
     title: `Let ${name} replicate again`,
     verb: 'Rejoin',
+    cluster: clusterOf(name),
     isRecorded: true,
     plan: async () => fromFailoverPlan(await call('RecoveryService/Plan', { failed: parsed(name), kind: 'RECOVERY_KIND_REJOIN' })),
-    run: ({ request_id }) => call('RecoveryService/StartRejoin', { request_id, instance: parsed(name), requested_by: operator() }),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: parsed(name), requested_by: operator() }),
   });
 
 const change = (method, title, verb, request, more = {}) =>
@@ -200,7 +207,8 @@ const change = (method, title, verb, request, more = {}) =>
     title,
     verb,
     isRecorded: true,
-    plan: async () => fromChange(await call(`TopologyService/${method}`, { ...request, validate_only: true })),
+    cluster: clusterOf(endpoint(request.instance)),
+    plan: async (expected) => fromChange(await call(`TopologyService/${method}`, { ...request, ...expected, validate_only: true })),
     run: (given) => call(`TopologyService/${method}`, { ...request, ...given, requested_by: operator() }),
     ...more,
   });

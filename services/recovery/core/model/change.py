@@ -110,6 +110,7 @@ class ChangeRequest:
     oldest_log: str = ""
     connection_id: int = 0
     whole_session: bool = False
+    expected_epoch: int | None = None
     request_id: str = ""
     requested_by: str = ""
     reason: str = ""

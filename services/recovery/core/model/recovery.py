@@ -80,6 +80,17 @@ class Acknowledgement:
 
 
 @dataclass(frozen=True, slots=True)
+class Precondition:
+    """What the caller of a request saw: the epoch of the cluster, and the new primary of a plan; None = not named."""
+
+    epoch: int | None = None
+    target: InstanceKey | None = None
+
+
+UNCONDITIONAL: Final = Precondition()
+
+
+@dataclass(frozen=True, slots=True)
 class Terms:
     """The options of a requested recovery. Fields as in `recovery.proto`."""
 
@@ -148,6 +159,7 @@ class Recovery:
     change: ChangePlan | None = None
     landmark: Landmark | None = None
     waivers: tuple[str, ...] = ()
+    expected_epoch: int | None = None
     trace_id: str = ""
     parent_span_id: str = ""
 
