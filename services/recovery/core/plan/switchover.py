@@ -28,7 +28,7 @@ from services.recovery.core.plan.candidate import (
     why_lost,
     why_no_source,
 )
-from services.recovery.core.plan.failover import plan_failover, refused
+from services.recovery.core.plan.failover import plan_adoption, plan_failover, refused
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from, lag_of
 from services.recovery.core.plan.promotion_choice import veto
 from services.recovery.core.plan.replicate_from import configured_delay, why_not_replicate_from
@@ -87,6 +87,8 @@ def plan_forced(situation: Situation) -> FailoverPlan:
 
 def why_not_forced(situation: Situation) -> Obstacle | None:
     """Return why a requested failover is refused before it changes anything; None if it is not."""
+    if plan_adoption(situation) is not None:
+        return None  # The second primary is the one to publish.
     obstacle = why_no_primary(situation)
     if obstacle is not None or situation.kind is not RecoveryKind.FORCED_TAKEOVER:
         return obstacle

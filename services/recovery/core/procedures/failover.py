@@ -147,9 +147,7 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     successor, interim = run.successor, run.recovery.interim
     promote = promotion_step(run, run.old_primary)
 
-    if successor.sources and not (
-        successor.takes_writes and not interim and applied_all(successor, successor.sources[0])
-    ):
+    if successor.sources and not (successor.writable and not interim and applied_all(successor, successor.sources[0])):
         # The most advanced replica applies its relay log. A preferred one then fetches the rest from it.
         first = run.server(interim) if interim else successor
         fetch = catch_up_step(successor, run.recovery.source_before(successor.key), interim) if interim else None

@@ -313,14 +313,14 @@ class RecoveryMachine:
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
         # A promotion that a former leader has carried out is only completed.
-        if not step.enables_writes or (server.takes_writes and server.key in recovery.maybe_promoted):
+        if not step.enables_writes or (server.writable and server.key in recovery.maybe_promoted):
             return None
         writers = possible_writers(situation, besides=server.key)
         if problem := why_second_writer(writers):
             return GuardResult.of(step, PlanRefusal.PRIMARY_NOT_UNIQUE, problem)
         # A primary that never stopped writing seems to lack what its replicas have received since it was read.
         promotes = step.kind is StepKind.PROMOTE
-        if (promotes or not server.takes_writes) and (
+        if (promotes or not server.writable) and (
             problem := why_abandons(situation, server, recovery.loss if promotes else None)
         ):
             return GuardResult.of(step, PlanRefusal.VETO, problem)

@@ -181,7 +181,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
 def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
     """Return how a promotion has ended. "Succeeded" needs a verification that found every server as intended."""
     recovery = run.recovery
-    if verified.reading is not None and not verified.reading.takes_writes:
+    if verified.reading is not None and not verified.reading.writable:
         return RecoveryState.FAILED, f"{recovery.successor} was promoted, but accepts no writes: {verified.error}"
     if recovery.target not in (None, recovery.successor):
         return (
