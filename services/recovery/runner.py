@@ -52,6 +52,8 @@ _WATCH_S: Final = 0.01
 """Interval of the lease checks: a running statement is aborted this soon after the lease is lost."""
 _INTERRUPT_S: Final = 1.0
 """Interval at which a copy is interrupted until it ends: a server may not have begun it, or not answer in time."""
+_PROGRESS_S: Final = 2.0
+"""Interval at which the record shows the progress of an applier."""
 _HANDED_OVER: Final = "leadership is being handed over"
 
 
@@ -427,7 +429,12 @@ class RecoveryRunner:
     async def _following(self) -> Actions:
         actions = None
         while actions is None:
-            result = await self._results.get()
+            try:
+                async with asyncio.timeout(_PROGRESS_S):
+                    result = await self._results.get()
+            except TimeoutError:
+                actions = None if self._guard.draining else self._machine.progressed(self._node.executor.progress)
+                continue
             await self._node.turns.next(self)
             if isinstance(result, Instance):
                 other = None if result.key == self._machine.recovery.failed else result

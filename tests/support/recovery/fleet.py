@@ -193,7 +193,8 @@ class FakeFleet:
         if self.servers[key].channels:
             everything = received(self.servers[key], command.source)
             self._change(key, executed_gtid_set=str(everything))
-        assert command.target == self.servers[key].executed_gtid_set
+        if command.target != self.servers[key].executed_gtid_set and not self.servers[key].uptime:
+            return ApplierResult(number, StepState.FAILED, error="it has lost transactions in a restart", stuck=True)
         where = received_position(self.servers[key], command.source)
         by_gtid = where is None or self.servers[key].channels[0].gtid_positioning
         own = self.servers[key].binlog_position

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.plan.situation import Situation
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
@@ -49,6 +49,7 @@ FORCED = {"kind": RecoveryKind.FORCED_FAILOVER}
 REFUSED = {"fence": FenceResult(1, StepState.FAILED, refused=True)}
 ENDED = {"maybe_promoted": {B}, "ended": {B}}
 HANDS_OFF = {"policy": PlanningPolicy(hands_off={B: "maintenance"})}
+BUSY = {"steps": [Step(1, StepKind.MAKE_READ_ONLY, B, state=StepState.FAILED)]}
 OWN = f"{gtids(100)},{replica('b').server_uuid}:1"
 WRITABLE = replica("b", read_only=False)
 PROMOTED = replica("b", read_only=False, channels=())
@@ -81,6 +82,13 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
     "setting not known": (replica("b", read_only=None), {}, FORBIDS),
     "writable replica": (WRITABLE, {}, FORBIDS),
     "writable replica in maintenance": (WRITABLE, HANDS_OFF, Waiver.OVERRIDE),
+    "could not be made read-only": (WRITABLE, BUSY, Waiver.BUSY_REPLICA),
+    "the same, then promoted": (PROMOTED, BUSY, FORBIDS),
+    "broken and errant, then silent": (
+        silent(replica("b", read_only=False, sql_state=ThreadState.OFF, sql_errno=1062, executed_gtid_set=OWN)),
+        {},
+        Waiver.SILENT_REPLICA,
+    ),
     "promoted by hand": (PROMOTED, {}, FORBIDS),
     "promoted by hand, forced": (PROMOTED, FORCED, FORBIDS),
     "promoted by hand in maintenance": (PROMOTED, HANDS_OFF, FORBIDS),

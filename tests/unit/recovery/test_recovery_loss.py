@@ -13,7 +13,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import StepState
 from services.recovery.core.plan.failover import plan_failover
 from services.recovery.core.plan.situation import Situation
-from services.recovery.core.safety.loss import actual_loss
+from services.recovery.core.safety.loss import actual_loss, corrected
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
 from services.shared.topology.instance import Instance
@@ -168,3 +168,9 @@ def test_mariadb_waits_for_one_acknowledgement() -> None:
 
 def test_nobody_to_promote_is_not_called_no_loss() -> None:
     assert loss(primary(semi_sync=SEMI_SYNC), replica("a", log_bin=False)).state is LossState.UNKNOWN
+
+
+def test_known_loss_stays_although_the_old_primary_returns_without_it() -> None:
+    known = Loss(LossState.UNKNOWN, f"{uuid(1)}:101-120")
+    assert corrected(known, Loss(LossState.PROVEN_NONE)) == known
+    assert corrected(known, Loss(LossState.BOUNDED, f"{uuid(1)}:101-105")).gtid_set == known.gtid_set

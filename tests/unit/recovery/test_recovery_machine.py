@@ -40,7 +40,7 @@ def run(
 
 
 def fleet_of_three() -> FakeFleet:
-    fleet = FakeFleet(primary(), replica("a", 110, executed=105), replica("b", 90), replica("c", 100))
+    fleet = FakeFleet(primary(), replica("a", 110), replica("b", 90, executed=85), replica("c", 100))
     fleet.dead.add(P)
     return fleet
 

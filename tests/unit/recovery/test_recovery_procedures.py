@@ -218,3 +218,30 @@ def test_plan_for_a_busy_primary_allows_for_replicas_that_were_read_later() -> N
     for kind in (RecoveryKind.SWITCHOVER, RecoveryKind.FORCED_TAKEOVER):
         plan = planned(*servers, kind=kind, target=key("a"), policy=PlanningPolicy(loss_rule=LossRule.LOSSLESS))
         assert plan.chosen == key("a"), plan.refusal_reason
+
+
+def test_candidate_that_restarts_writable_and_without_its_last_transactions_is_not_published() -> None:
+    fleet, journal = fleet_of(primary(), replica("a"), replica("b")), Journal(recovery_of(RecoveryKind.DEAD_PRIMARY))
+    machine = RecoveryMachine(journal.recovery)
+    with pytest.raises(Crash):
+        drive(machine, machine.start(fleet.snapshot(), NOW), journal, fleet, commands=4)
+    fleet.servers[key("a")] = replica("a", 90, read_only=False, uptime=timedelta())
+    machine = RecoveryMachine(replace(journal.recovery, start_time=NOW - timedelta(minutes=1)))
+    drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
+    assert (fleet.writable(), fleet.published) == (["b"], [key("b")])
+
+
+def test_preferred_replica_that_refuses_its_promotion_after_it_caught_up_is_not_chosen_again() -> None:
+    fleet = fleet_of(primary(), replica("a", data_center="west"), replica("b", 90, promotion_rule=PromotionRule.PREFER))
+    fleet.refuse_promotion.add(key("b"))
+    assert run(fleet, recovery_of(RecoveryKind.DEAD_PRIMARY), commands=30).successor == key("a")
+
+
+def test_transactions_that_only_the_replica_of_a_dead_replica_has_are_kept() -> None:
+    fleet = fleet_of(primary(), replica("a"), replica("i", reading=UNREADABLE), replica("g", 110, source=key("i")))
+    assert run(fleet, recovery_of(RecoveryKind.DEAD_PRIMARY)).successor == key("g")
+
+
+def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
+    former = replica("f", 10, read_only=False, channels=())
+    assert planned(primary(), former, former_primaries=frozenset([former.key])).chosen is None

@@ -69,8 +69,8 @@ def test_search_goes_down_until_somebody_answers() -> None:
     assert made.chosen == key("c")
 
 
-def test_nobody_below_is_looked_for_while_a_replica_of_its_own_answers() -> None:
-    made = forced(DEAD, below("b", 100), replica("d", 80))
+def test_descendant_is_no_candidate_while_a_direct_replica_has_as_much() -> None:
+    made = forced(DEAD, below("b", 80), replica("d", 80))
     assert made.chosen == key("d")
     assert {each.instance for each in made.candidates} == {key("a"), key("d")}
 

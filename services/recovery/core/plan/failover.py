@@ -24,7 +24,7 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.candidate import IF_WANTED, Choice, choose_candidate, ranked, why_banned
-from services.recovery.core.plan.positions import applied_all, has_own_transactions
+from services.recovery.core.plan.positions import applied_all, by_position, has_own_transactions
 from services.recovery.core.plan.promotion_choice import (
     PromotionChoice,
     ReplacementCandidate,
@@ -74,11 +74,13 @@ def plan_adoption(situation: Situation) -> FailoverPlan | None:
         for server in situation.cluster
         if server.takes_writes and server.key not in (primary.key, *primary.sources, *situation.excluded)
         if server.sources in ((), (primary.key,))
-        and (not server.channels_in_use or has_own_transactions(server, primary))
+        and (situation.acts_as_primary(server) or has_own_transactions(server, primary))
     ]
     if len(writers) != 1 or situation.target not in (None, writers[0].key):
         return None
     (writer,) = writers
+    if any(by_position(replica, primary.key) for replica in situation.direct_replicas):
+        return None  # The place in its binary log at which it was promoted is not known.
     if abandoned(situation, writer) or not applied_all(writer, primary.key) or situation.policy.banned(writer):
         return None
     # It is compared as the replica that it was. On MariaDB, its own writes would count as those of the primary.
@@ -103,7 +105,9 @@ def plan_adoption(situation: Situation) -> FailoverPlan | None:
             "was promoted by an operator, and lacks no transaction of a reachable server",
         ),
     )
-    return plan if plan.chosen is not None else None
+    # A former primary may just have started writable, without the transactions of its successor.
+    is_stale = writer.key in (situation.former_primaries or ()) and bool(plan.loss.gtid_set)
+    return None if plan.chosen is None or is_stale else plan
 
 
 def _best(situation: Situation, search: Search) -> FailoverPlan:
@@ -124,7 +128,7 @@ def _choice(situation: Situation) -> Choice:
 
 def _search(situation: Situation, choice: Choice, chosen: Instance) -> Search:
     below = situation.snapshot.direct_replicas(chosen.key)
-    left_out = {*situation.passed_over, situation.failed, chosen.key}
+    left_out = {*situation.passed_over, *situation.excluded, situation.failed, chosen.key}
     members = {each.key: each for each in (*below, *situation.replicas)}
     searched = tuple(members[key] for key in sorted(members) if key not in left_out)
     known = situation.failed in situation.snapshot.instances

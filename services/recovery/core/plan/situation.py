@@ -16,8 +16,9 @@ from typing import Any, Final
 
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, Loss
-from services.recovery.core.model.step import RecoveryKind, Step, numbered
-from services.recovery.core.plan.positions import executed, has_own_transactions
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
+from services.recovery.core.operations import apply_all
+from services.recovery.core.plan.positions import executed, has_own_transactions, held, received, without
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ThreadState
@@ -104,6 +105,8 @@ class Situation:
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
         ended: Servers whose port refused a connection during this recovery.
         maybe_promoted: Servers whose promotion by this recovery has no known result.
+        made_writable: Running servers that others have made writable during this recovery.
+        steps: The steps of this recovery so far.
         former_primaries: Servers that were replaced earlier, by the directory; None: the cluster is not in it.
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
@@ -125,6 +128,8 @@ class Situation:
     fence: StepResult | None = None
     ended: frozenset[InstanceKey] = frozenset()
     maybe_promoted: frozenset[InstanceKey] = frozenset()
+    made_writable: frozenset[InstanceKey] = frozenset()
+    steps: tuple[Step, ...] = ()
     former_primaries: frozenset[InstanceKey] | None = None
     excluded: Mapping[InstanceKey, str] = field(default_factory=dict)
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
@@ -175,10 +180,23 @@ class Situation:
         by_key = {member.key: member for member in (*members, self.primary)}
         return tuple(by_key[key] for key in sorted(by_key))
 
+    def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
+        return [step for step in self.steps if step.kind is kind and step.instance == server.key]
+
     def acts_as_primary(self, server: Instance) -> bool:
-        """Return whether a server has no channel, or has stopped replication and transactions of its own."""
-        is_stopped = all(channel.sql_state is ThreadState.OFF for channel in server.channels)
-        return not server.channels_in_use or (is_stopped and has_own_transactions(server, self.primary))
+        """Return whether a writable server was promoted, rather than being a replica that lacks `read_only`.
+
+        It has no channel, was made writable just now, or an operator has stopped its replication and it may have
+        transactions of its own.
+        """
+        if not server.channels_in_use or server.key in self.made_writable:
+            return True
+        thawed = apply_all((undo for step in self.steps_on(server, StepKind.FREEZE) for undo in step.undo), server)
+        is_stopped = all(
+            ThreadState.OFF in (channel.io_state, channel.sql_state) and not channel.sql_errno
+            for channel in thawed.channels
+        )
+        return is_stopped and (server.gtid_mode.upper() == "OFF" or has_own_transactions(server, self.primary))
 
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:
@@ -186,7 +204,7 @@ class Situation:
 
     @property
     def members(self) -> tuple[Instance, ...]:
-        """The possible candidates, as read: its direct replicas, or surviving descendants if none responds."""
+        """The possible candidates, as read: its direct replicas, and surviving descendants that are needed."""
         between = self._between
         descendants = descendants_below(self.snapshot, between) if between else ()
         return (*self.direct_replicas, *map(self._as_it_counts, descendants))
@@ -200,8 +218,27 @@ class Situation:
     def _between(self) -> frozenset[InstanceKey]:
         if self.between is not None:
             return self.between
-        # No descendant has seen the failure: the primary and its replicas may be healthy, but isolated together.
-        return dead_between(self.snapshot, self.failed) if self.is_forced else frozenset()
+        replicas = self.snapshot.direct_replicas(self.failed)
+        alive = [replica for replica in replicas if replica.reading.last_check_valid]
+        if not alive:
+            # No descendant has seen the failure: the primary and its replicas may be healthy, but isolated together.
+            return dead_between(self.snapshot, self.failed) if self.is_forced else frozenset()
+        dead = [
+            replica.key for replica in replicas if not replica.reading.last_check_valid and self.kind.begins_with_freeze
+        ]
+        descendants = (server for server in descendants_below(self.snapshot, dead) if server.reading.last_check_valid)
+        return frozenset(server.sources[0] for server in descendants if self._is_ahead(server, alive))
+
+    def _is_ahead(self, descendant: Instance, replicas: Iterable[Instance]) -> bool:
+        """Return whether a server has transactions of the primary that none of these replicas has."""
+        more = held(
+            as_its_own(descendant, self.failed),
+            self.primary,
+            (member.server_uuid for member in self.cluster if member.key != self.failed),
+        ).replicated
+        for replica in replicas:
+            more = more and without(more, received(replica, self.failed))
+        return bool(more) and descendant.key != self.failed
 
     def _as_it_counts(self, replica: Instance) -> Instance:
         if replica.key in self.excluded:

@@ -43,18 +43,20 @@ from services.shared.topology.key import InstanceKey
 DEADLINE: Final = timedelta(minutes=5)
 """How long a failover waits for appliers that make progress while another replica could be promoted, if policy puts
 availability first."""
+_ROUNDS_PER_SERVER: Final = 3
+"""A replica can fail to catch up, meet an objection, and then fail to be promoted."""
 FENCERS_HOLD: Final = timedelta(seconds=30)
 """The hold of a fence that may call fencing hooks."""
 
 
 @dataclass
 class Setbacks:
-    """What has failed so far; the fields are those of `Situation`. Each round adds to it, so the failover ends."""
+    """What has failed so far; see `Situation` for the servers."""
 
     excluded: dict[InstanceKey, str] = field(default_factory=dict)
     stuck: dict[InstanceKey, str] = field(default_factory=dict)
     passed_over: set[InstanceKey] = field(default_factory=set)
-    objection_count: int = 0
+    objections: list[str] = field(default_factory=list)
 
     def __str__(self) -> str:
         return "".join(f"{key}: {why}; " for key, why in (self.stuck | self.excluded).items())
@@ -73,7 +75,11 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
     setbacks = Setbacks()
     # The choice of a former leader stands: it may already have promoted that replica.
     promoted = (yield from _promote(run, setbacks)) if run.is_done(StepKind.CHOOSE) else None
+    rounds_left = _ROUNDS_PER_SERVER * len(run.situation().cluster)
     while promoted is None:
+        if (rounds_left := rounds_left - 1) < 0:
+            raise Abort(f"{setbacks}the servers keep changing")
+
         # 1. Stop all movement, so that positions can be compared.
         yield from _fence_and_freeze(run)
 
@@ -134,8 +140,8 @@ def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
 
 def _require_no_needless_loss(run: Run, plan: FailoverPlan, setbacks: Setbacks) -> None:
     """Keep a primary that was serving rather than lose its transactions; only an operator's first choice may."""
-    fence = run.recovery.last_step(StepKind.FENCE, run.recovery.failed)
-    can_continue = fence is not None and bool(fence.undo) and run.old_primary.reading.last_check_valid
+    fences = run.situation().steps_on(run.old_primary, StepKind.FENCE)
+    can_continue = any(fence.undo for fence in fences) and run.old_primary.reading.last_check_valid
     if can_continue and plan.loss.gtid_set and (str(setbacks) or not run.situation().is_forced):
         raise Abort(
             f"{setbacks}{plan.chosen} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
@@ -147,11 +153,15 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     successor, interim = run.successor, run.recovery.interim
     promote = promotion_step(run, run.old_primary)
 
-    if successor.sources and not (successor.writable and not interim and applied_all(successor, successor.sources[0])):
+    if successor.sources and not run.was_promoted(successor):
         # The most advanced replica applies its relay log. A preferred one then fetches the rest from it.
         first = run.server(interim) if interim else successor
         fetch = catch_up_step(successor, run.recovery.source_before(successor.key), interim) if interim else None
-        drained = yield from execute(drain_step(first), then=fetch or promote, longest=_time_left(run))
+        # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
+        is_quick = applied_all(first, run.recovery.source_before(first.key))
+        drained = yield from execute(
+            drain_step(first), then=fetch or (promote if is_quick else None), longest=_time_left(run)
+        )
         if not drained.done:
             failures = setbacks.stuck if run.server(first.key).reading.last_check_valid else setbacks.excluded
             failures[first.key] = f"it did not apply its relay log: {drained.error}"
@@ -165,12 +175,12 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     promoted = yield from execute(promote)
     if promoted.done:
         return promoted
-    if not isinstance(promoted, GuardResult):
+    if isinstance(promoted, GuardResult) and promoted.refusal is PlanRefusal.NOT_ENABLED:
+        raise Abort(promoted.error)
+    if isinstance(promoted, GuardResult) and promoted.error not in setbacks.objections:
+        setbacks.objections.append(promoted.error)  # The next round may remove its cause.
+    else:
         setbacks.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
-        return None
-    setbacks.objection_count += 1
-    if promoted.refusal is PlanRefusal.NOT_ENABLED or setbacks.objection_count > len(run.recovery.candidates):
-        raise Abort(promoted.error, promoted.refusal)
     return None
 
 

@@ -59,7 +59,7 @@ from services.recovery.core.procedures.relocate import relocate
 from services.recovery.core.procedures.repairs import reconnect, reopen, repair_semi_sync
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.switchover import switchover
-from services.recovery.core.safety.loss import actual_loss
+from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.shared.topology.instance import Instance
@@ -242,10 +242,15 @@ class RecoveryMachine:
         self._correct_loss(step)
         return self._advance() if self._running.keys() <= self._background else None
 
-    def progressed(self, number: int, progress: str) -> Actions | None:
-        """Return the journal entry that shows the progress of a long step; None if it has ended."""
-        command = self._running.get(number)
-        return None if command is None else Actions((self.run.record(replace(command.step, outcome=progress)),))
+    def progressed(self, progress_of: Callable[[InstanceKey], str]) -> Actions | None:
+        """Return the journal entry that shows the progress of long steps; None if there is nothing to show."""
+        steps = (command.step for command in self._running.values() if isinstance(command, ApplierCommand))
+        shown = [
+            replace(step, outcome=progress)
+            for step in steps
+            if step.instance and (progress := progress_of(step.instance))
+        ]
+        return Actions(tuple(map(self.run.record, shown))) if shown else None
 
     def cancel(self, by: str) -> None:
         """Roll back all changes and end, as soon as the running steps have ended.
@@ -313,7 +318,7 @@ class RecoveryMachine:
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
         # A promotion that a former leader has carried out is only completed.
-        if not step.enables_writes or (server.writable and server.key in recovery.maybe_promoted):
+        if not step.enables_writes or self.run.was_promoted(server):
             return None
         writers = possible_writers(situation, besides=server.key)
         if problem := why_second_writer(writers):
@@ -531,7 +536,7 @@ class RecoveryMachine:
             return
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in self._results:
             loss, extra = actual_loss(self.recovery, fence, self._results[verify.number].reading)
-            self.run.update(loss=loss, extra=extra)
+            self.run.update(loss=corrected(self.recovery.loss, loss), extra=extra)
 
 
 def _discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:

@@ -100,6 +100,7 @@ class Run:
         self.abort: Abort | None = None
         self.announced: Step | None = None
         self._former_primaries = former_primaries
+        self._made_writable: set[InstanceKey] = set()
         self._ended: set[InstanceKey] = set()
         self._merged: tuple[TopologySnapshot, TopologySnapshot] | None = None
         self._unwritten: dict[int, Step] = {}
@@ -119,6 +120,15 @@ class Run:
         assert self.recovery.successor is not None
         return self.server(self.recovery.successor)
 
+    def was_promoted(self, server: Instance) -> bool:
+        """Return whether a promotion without an answer has taken effect; a restart can make a server writable, too."""
+        has_restarted = server.uptime is None or server.uptime < self.now - (self.recovery.start_time or self.now)
+        return (
+            server.takes_writes
+            and server.key in self.recovery.maybe_promoted
+            and not (has_restarted and server.sources)
+        )
+
     def situation(self, **facts: Any) -> Situation:
         """Return the input of plans and guards; `facts` are further fields."""
         recovery, terms = self.recovery, self.terms
@@ -131,6 +141,8 @@ class Run:
             "fence": self.fence,
             "ended": frozenset(self._ended),
             "maybe_promoted": recovery.maybe_promoted,
+            "steps": recovery.steps,
+            "made_writable": frozenset(self._made_writable),
             "former_primaries": self._former_primaries,
         }
         if self._merged is None or self._merged[0] is not self.snapshot:  # A merge copies the index of the fleet.
@@ -142,6 +154,10 @@ class Run:
 
     def observe(self, server: Instance) -> None:
         """Keep a new reading of a server."""
+        before, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
+        has_restarted = (server.uptime or timedelta()) < (before.uptime or timedelta())
+        if before.read_only and server.read_only is False and promote is None and not has_restarted:
+            self._made_writable.add(server.key)
         self.readings[server.key], self.read_times[server.key] = server, self.now
         self._merged = None
         if server.reading.last_check_valid:
@@ -163,7 +179,7 @@ class Run:
         elif reads or result.dead or result.state is StepState.UNKNOWN:
             self.observe(unreadable(server, result.error or result.outcome))
         elif step.kind is StepKind.DRAIN and result.done:
-            self.observe(drained(server))
+            self.readings[server.key], self._merged = drained(server), None  # No newer than the last reading.
         elif step.kind is StepKind.MAKE_READ_ONLY and result.done:
             self.observe(step.apply(server))
         else:

@@ -46,7 +46,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
     catch_up, block_time = await_step(target, primary.key), None
 
     # A former leader may have reached the promotion. It continues there, unless the primary has been reopened since.
-    if target.key not in run.recovery.maybe_promoted or (primary.writable and not target.writable):
+    if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
 

@@ -8,6 +8,7 @@ assumptions.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import reduce
@@ -27,7 +28,7 @@ from services.recovery.core.plan.replicate_from import has_filters
 from services.recovery.core.plan.situation import Situation, instance_of
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.mysql.gtid import GtidFormatError, GtidSet, MysqlGtidSet
+from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -180,6 +181,8 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
 
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
+    elif former.settings is not None and not flushes_each_commit(former):
+        state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
     elif only_there:
         state, proof = LossState.BOUNDED, "only the former primary has these transactions"
     else:
@@ -189,6 +192,18 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
         history = FormerPrimaryHistory(former.reading.last_checked_time, former.uptime, fence.wrote)
         extra = classify_errant(only_there, acknowledged, history)
     return Loss(state, str(only_there), proof, acknowledged=acknowledged), extra
+
+
+def corrected(expected: Loss | None, actual: Loss) -> Loss:
+    """Return the loss of a failover after its old primary was compared; what was known to be lost stays lost."""
+    if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
+        return actual
+    if not actual.gtid_set:
+        return expected
+    for kind in (MysqlGtidSet, MariadbGtidSet):
+        with suppress(GtidFormatError):
+            return replace(actual, gtid_set=str(kind.parse(f"{expected.gtid_set},{actual.gtid_set}")))
+    return replace(actual, state=LossState.UNKNOWN)
 
 
 def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Recovery:
@@ -213,7 +228,9 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
             return replace(
                 failover,
                 extra=later.extra,
-                loss=failover.loss if later.extra.harmless else replace(later.loss, proof=proof),
+                loss=failover.loss
+                if later.extra.harmless
+                else corrected(failover.loss, replace(later.loss, proof=proof)),
             )
     return failover
 

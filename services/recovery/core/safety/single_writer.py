@@ -9,6 +9,7 @@ import enum
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.plan.situation import Situation
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -22,6 +23,7 @@ class Waiver(enum.Enum):
     FORMER_PRIMARY = "it was replaced earlier, and is fenced when it returns"
     ENDED_CANDIDATE = "its process has ended, and policy puts availability first"
     SILENT_REPLICA = "it was never seen writing"
+    BUSY_REPLICA = "it is a replica that merely lacks read_only, and setting it has failed"
     CO_PRIMARY = "it is one of an intended pair of co-primaries"
     GROUP_MEMBER = "its Galera cluster or replication group decides where writes are accepted"
     OVERRIDE = "an operator has allowed this"
@@ -102,6 +104,9 @@ def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) 
         in_pair = situation.failed in member.sources and member.key in situation.primary.sources
         if in_pair and target is None:  # The failover of a pair keeps this one as its primary.
             return Waiver.CO_PRIMARY
+        attempts = situation.steps_on(member, StepKind.MAKE_READ_ONLY)
+        if any(step.state is StepState.FAILED for step in attempts) and not situation.acts_as_primary(member):
+            return Waiver.BUSY_REPLICA  # The setting waits behind an applier that executes a long statement.
         return Waiver.OVERRIDE if member.sources and member.key in policy.hands_off else None
     if member.read_only is None or not situation.acts_as_primary(member):
         return Waiver.SILENT_REPLICA
