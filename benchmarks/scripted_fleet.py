@@ -71,7 +71,7 @@ class ScriptedProber:
         outcome = replace(self.answers[key], gtid_read_time=times[2])
         return ProbeResult(key, depth, outcome, *times)
 
-    def hurry(self, key: InstanceKey, slot: Slot) -> None:
+    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
         """Nothing waits here."""
 
     def pools(self) -> Sequence[PoolState]:

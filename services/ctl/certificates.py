@@ -85,7 +85,7 @@ class Authority:
         """
         key = ec.generate_private_key(ec.SECP256R1())
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if is_server else [])]
-        names = x509.SubjectAlternativeName([_alternative(each) for each in dict.fromkeys((name, *hosts))])
+        names = x509.SubjectAlternativeName([_alternative(host) for host in dict.fromkeys((name, *hosts))])
         signed = (
             _builder(_name(name), self._certificate.subject, key.public_key(), valid_for)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -95,10 +95,10 @@ class Authority:
             .add_extension(names, critical=False)
             .sign(self._key, hashes.SHA256())
         )
-        made = Certificate(self.directory / f"{name}.pem", self.directory / f"{name}.key", self._ca)
-        _replace(made.key, _pem(key))
-        _replace(made.cert, signed.public_bytes(Encoding.PEM))
-        return made
+        certificate = Certificate(self.directory / f"{name}.pem", self.directory / f"{name}.key", self._ca)
+        _replace(certificate.key, _pem(key))
+        _replace(certificate.cert, signed.public_bytes(Encoding.PEM))
+        return certificate
 
 
 def _replace(path: Path, content: bytes) -> None:

@@ -303,7 +303,7 @@ class Poller:
             running = self._tasks.create_task(self._probe_once(self._prober, key, depth, slot))
             self._running[key] = running
         else:
-            self._prober.hurry(key, slot)
+            self._prober.prioritize(key, slot)
         return running
 
     async def probe_again(self, key: InstanceKey) -> None:

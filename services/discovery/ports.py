@@ -42,7 +42,7 @@ class Prober(Protocol):
             NoSlot: The probe did not start within the `LONGEST_WAIT_S` of its pool.
         """
 
-    def hurry(self, key: InstanceKey, slot: Slot) -> None:
+    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
         """Raise the priority of a waiting probe; a running one is not affected."""
 
     def pools(self) -> Sequence[PoolState]:

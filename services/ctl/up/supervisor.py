@@ -52,7 +52,7 @@ def dies_with(parent: int) -> Callable[[], None]:
 async def start(spec: ProcessSpec) -> asyncio.subprocess.Process:
     """Start a process with its output in its log, and without Ctrl-C of the terminal; may raise `OSError`."""
     spec.log_file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    _put_aside(spec.log_file)
+    _rotate_log(spec.log_file)
     with spec.log_file.open("ab") as log:
         return await asyncio.create_subprocess_exec(
             *PYTHON,
@@ -66,7 +66,7 @@ async def start(spec: ProcessSpec) -> asyncio.subprocess.Process:
         )
 
 
-def _put_aside(log_file: Path) -> None:
+def _rotate_log(log_file: Path) -> None:
     if log_file.exists() and log_file.stat().st_size > _LOG_KEPT_BYTES:
         log_file.replace(log_file.with_suffix(".log.1"))
 
@@ -105,7 +105,7 @@ async def listens(host_port: str) -> bool:
     return True
 
 
-def last_words(log_file: Path) -> str:
+def last_log_line(log_file: Path) -> str:
     """Return the last line of a log, shortened; empty when there is none."""
     try:
         with log_file.open("rb") as log:
@@ -157,7 +157,7 @@ class Event:
     Attributes:
         exit_code: Exit code; negative = killed by this signal; None = running.
         restart_in: Time until the restart; None = no restart.
-        last_words: Last line of its log.
+        last_log_line: Last line of its log.
     """
 
     kind: EventKind
@@ -165,7 +165,7 @@ class Event:
     pid: int
     exit_code: int | None = None
     restart_in: timedelta | None = None
-    last_words: str = ""
+    last_log_line: str = ""
 
 
 def event_line(event: Event) -> Line:
@@ -174,9 +174,9 @@ def event_line(event: Event) -> Line:
         case EventKind.LISTENING:
             return line(who, " ", good("listens"), f" on {event.process.listen}  ", dim(f"{event.process.log_file}"))
         case EventKind.CRASHED:
-            return line(who, " ", bad("ended"), f" {_how(event)}{_again(event)}", dim(_said(event)))
+            return line(who, " ", bad("ended"), f" {_how(event)}{_again(event)}", dim(_log_hint(event)))
         case EventKind.MISCONFIGURED:
-            return line(who, " ", bad("cannot start"), _again(event), _said(event))
+            return line(who, " ", bad("cannot start"), _again(event), _log_hint(event))
         case EventKind.KILLED:
             return line(who, " ", warn("was killed because it did not stop in time"))
 
@@ -191,8 +191,8 @@ def _how(event: Event) -> str:
     return f"with code {event.exit_code}"
 
 
-def _said(event: Event) -> str:
-    return f": {event.last_words}" if event.last_words else f": see {event.process.log_file}"
+def _log_hint(event: Event) -> str:
+    return f": {event.last_log_line}" if event.last_log_line else f": see {event.process.log_file}"
 
 
 def event_json(event: Event) -> dict[str, object]:
@@ -205,7 +205,7 @@ def event_json(event: Event) -> dict[str, object]:
         "log": str(event.process.log_file),
         "exit_code": event.exit_code,
         "restart_in_s": None if event.restart_in is None else event.restart_in.total_seconds(),
-        "last_words": event.last_words,
+        "last_log_line": event.last_log_line,
     }
 
 
@@ -290,7 +290,7 @@ class Supervisor:
             self._all_listen.set()
 
     def _ended(self, spec: ProcessSpec, process: asyncio.subprocess.Process, backoff: Backoff) -> Event:
-        words = last_words(spec.log_file)
+        words = last_log_line(spec.log_file)
         if process.returncode == EXIT_CONFIG:
             self._unable.add(spec.name)
             return Event(EventKind.MISCONFIGURED, spec, process.pid, process.returncode, backoff.delay, words)

@@ -65,7 +65,7 @@ _LOSSES: Final[Mapping[int, tuple[str, Mood]]] = {
 def plan_lines(plan: recovery_pb2.FailoverPlan, held_back: str = "") -> list[Line]:
     """Return a plan: new primary, rejected candidates, statements, possible loss, and what holds it back."""
     return [
-        line(_occasion(plan), _outcome(plan), dim("  (nothing was changed)")),
+        line(_scenario(plan), _outcome(plan), dim("  (nothing was changed)")),
         *([line(bad("this would not happen automatically"), f": {held_back}")] if held_back else []),
         *([line(strong("refused"), " ", bad(plan.refusal_reason))] if plan.refusal else []),
         *section("candidates", candidate_lines(plan.candidates)),
@@ -76,7 +76,7 @@ def plan_lines(plan: recovery_pb2.FailoverPlan, held_back: str = "") -> list[Lin
     ]
 
 
-def _occasion(plan: recovery_pb2.FailoverPlan) -> Line:
+def _scenario(plan: recovery_pb2.FailoverPlan) -> Line:
     instance = strong(endpoint_text(plan.failed))
     if plan.kind in DEATHS:
         return line("if ", instance, " were dead: ")
@@ -124,8 +124,8 @@ def _candidate(candidate: recovery_pb2.PromotionCandidate) -> Sequence[Cell]:
 def planned_step_lines(step: recovery_pb2.Step) -> list[Line]:
     """Return a planned step: what it does, where, and its statements."""
     where = _where(step)
-    said = f"  {step.outcome}" if step.outcome else ""
-    head = line(f"{step.number:>2} ", f"{step_word(step):<9} {where}".rstrip(), said)
+    outcome = f"  {step.outcome}" if step.outcome else ""
+    head = line(f"{step.number:>2} ", f"{step_word(step):<9} {where}".rstrip(), outcome)
     return [head, *indent([line(dim(f"{statement};")) for statement in step.statements], by=5)]
 
 
@@ -218,23 +218,25 @@ _WORDS: Final[dict[int, tuple[Callable[[str], Span], str]]] = {
 }
 
 
-def would_break(found: discovery_pb2.PreflightResponse) -> bool:
+def would_break(response: discovery_pb2.PreflightResponse) -> bool:
     """Return whether something would break a failover, or could not be checked."""
-    severities = chain((each.severity for each in found.advice), (each.severity for each in found.undecided))
-    return bool(found.unread) or not found.read or discovery_pb2.ADVICE_SEVERITY_CRITICAL in severities
+    severities = chain(
+        (advice.severity for advice in response.advice), (check.severity for check in response.undecided)
+    )
+    return bool(response.unread) or not response.read or discovery_pb2.ADVICE_SEVERITY_CRITICAL in severities
 
 
-def preflight_lines(found: discovery_pb2.PreflightResponse) -> list[Line]:
+def preflight_lines(response: discovery_pb2.PreflightResponse) -> list[Line]:
     """Return the problems, the failed checks, and a summary."""
-    advice = [text for each in found.advice for text in _advice(each)]
-    undecided = [text for each in found.undecided for text in _undecided(each)]
-    unread = [line(bad("unread"), " ", strong(endpoint_text(each)), "  no data") for each in found.unread]
-    return [*advice, *undecided, *unread, _sum(found)]
+    advice = [text for advice in response.advice for text in _advice(advice)]
+    undecided = [text for check in response.undecided for text in _undecided(check)]
+    unread = [line(bad("unread"), " ", strong(endpoint_text(endpoint)), "  no data") for endpoint in response.unread]
+    return [*advice, *undecided, *unread, _sum(response)]
 
 
-def _head(severity: int, endpoint: str, check: str, said: str) -> Line:
+def _head(severity: int, endpoint: str, check: str, text: str) -> Line:
     mood, word = _WORDS.get(severity, (warn, "unknown"))
-    return line(mood(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {said}")
+    return line(mood(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {text}")
 
 
 def _advice(advice: discovery_pb2.Advice) -> list[Line]:
@@ -249,21 +251,21 @@ def _statements(statements: Sequence[str]) -> list[Line]:
 
 def _undecided(check: discovery_pb2.UndecidedCheck) -> list[Line]:
     _, word = _WORDS.get(check.severity, (warn, "unknown"))
-    said = f"could not be checked (worst case: {word}): {check.reason}"
-    return [line(warn("?     "), " ", strong(endpoint_text(check.endpoint)), f"  {check.check}: {said}")]
+    text = f"could not be checked (worst case: {word}): {check.reason}"
+    return [line(warn("?     "), " ", strong(endpoint_text(check.endpoint)), f"  {check.check}: {text}")]
 
 
-def _sum(found: discovery_pb2.PreflightResponse) -> Line:
-    by_severity = Counter(each.severity for each in found.advice)
+def _sum(response: discovery_pb2.PreflightResponse) -> Line:
+    by_severity = Counter(advice.severity for advice in response.advice)
     notes = by_severity[discovery_pb2.ADVICE_SEVERITY_NOTE]
     counts = (
         f"{by_severity[discovery_pb2.ADVICE_SEVERITY_CRITICAL]} that would break a failover",
         f"{by_severity[discovery_pb2.ADVICE_SEVERITY_WARNING]} that would delay it",
         f"{notes} note{'' if notes == 1 else 's'}",
     )
-    looked = f"{len(found.read)} servers, {found.check_count} checks each: "
-    rest = f", {len(found.undecided)} not checked, {len(found.unread)} not read"
-    mood = bad if would_break(found) else good
+    looked = f"{len(response.read)} servers, {response.check_count} checks each: "
+    rest = f", {len(response.undecided)} not checked, {len(response.unread)} not read"
+    mood = bad if would_break(response) else good
     return line(mood(looked + ", ".join(counts) + rest))
 
 
@@ -282,7 +284,9 @@ def change_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
         line(strong(asked(change)), ": ", _state(change)),
         *([line(bad(change.error))] if change.error else []),
         *section("steps", _step_lines(change)),
-        *section("not changed", [line(endpoint_text(each.instance), ": ", each.reason) for each in change.left_out]),
+        *section(
+            "not changed", [line(endpoint_text(omitted.instance), ": ", omitted.reason) for omitted in change.left_out]
+        ),
         *[line(warn("note "), note) for note in change.notes],
         *([line(dim(f"change {change.change_id}"))] if change.change_id else []),
     ]
@@ -319,14 +323,14 @@ def _step_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
 def _change_step(step: recovery_pb2.Step, *, planned: bool) -> Sequence[Line]:
     head = line(f"{step.number:>2} {endpoint_text(step.instance)}  {step.purpose}")
     if not planned:
-        return _carried_out(step, head)
+        return _outcome_lines(step, head)
     sent = [line(dim(f"{statement};")) for statement in step.statements]
     until = [line(dim(f"-- wait until it {step.wait}"))] if step.wait else []
     undo = [line(dim(f"-- undo: {'; '.join(step.undo_statements)};"))] if step.undo_statements else []
     return [head, *indent([*sent, *until, *undo], by=5)]
 
 
-def _carried_out(step: recovery_pb2.Step, head: Line) -> Sequence[Line]:
+def _outcome_lines(step: recovery_pb2.Step, head: Line) -> Sequence[Line]:
     if step.state in (step.STATE_UNSPECIFIED, step.STATE_PLANNED):
         return [line(head, dim("  not started"))]
     if step.kind == recovery_pb2.STEP_KIND_UNDO:
@@ -347,9 +351,12 @@ def errant_lines(
     """Return the replicas whose errant transactions are known or may exist, and findings about other servers."""
     if not instances and not findings:
         return [line("no server has errant transactions")]
-    ordered = sorted(instances, key=lambda each: (each.endpoint.host, each.endpoint.port))
-    rows = [(endpoint_text(each.endpoint), _errant(each)) for each in ordered]
-    rows += [(endpoint_text(each.instance), line(bad(each.gtid_set), f"  {finding_name(each)}")) for each in findings]
+    ordered = sorted(instances, key=lambda instance: (instance.endpoint.host, instance.endpoint.port))
+    rows = [(endpoint_text(instance.endpoint), _errant(instance)) for instance in ordered]
+    rows += [
+        (endpoint_text(finding.instance), line(bad(finding.gtid_set), f"  {finding_name(finding)}"))
+        for finding in findings
+    ]
     return columns(rows)
 
 

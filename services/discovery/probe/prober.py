@@ -134,8 +134,8 @@ class PymysqlProber:
         times = (started_ns, self._clock.boottime_ns(), self._clock.utc_now())
         return ProbeResult(key, depth, reading.outcome, *times, gaps=reading.gaps, peer=reading.peer)
 
-    def hurry(self, key: InstanceKey, slot: Slot) -> None:
-        """Raise the priority of a waiting probe; see `ports.Prober.hurry`."""
+    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+        """Raise the priority of a waiting probe; see `ports.Prober.prioritize`."""
         wait = self._waits.get(key)
         if wait is None or wait.turn.done():
             return

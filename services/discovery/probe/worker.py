@@ -94,7 +94,7 @@ class ProbeWorker:
                 self._running.add(running)
                 running.add_done_callback(self._running.discard)
             case Hurry():
-                self._prober.hurry(order.key, order.slot)
+                self._prober.prioritize(order.key, order.slot)
             case Forget():
                 self._prober.forget(order.key)
             case SetClock():

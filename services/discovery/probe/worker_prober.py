@@ -162,21 +162,21 @@ class _Worker:
         self._running[number] = (outcome, on_long)
         self.send(Probe(number, key, depth, deadline.total_seconds(), slot))
         try:
-            found = await outcome
+            result = await outcome
         finally:
             self._running.pop(number, None)
-        failure = found.failure
-        if failure is not None and failure.kind is FailureKind.TIMEOUT and found.started_ns < self._paused_ns:
+        failure = result.failure
+        if failure is not None and failure.kind is FailureKind.TIMEOUT and result.started_ns < self._paused_ns:
             raise _WorkerEnded
         return ProbeResult(
             key,
             depth,
-            failure or decode_instance(found.instance),
-            found.started_ns,
-            found.finished_ns,
-            found.finish_time,
-            found.gaps,
-            found.peer,
+            failure or decode_instance(result.instance),
+            result.started_ns,
+            result.finished_ns,
+            result.finish_time,
+            result.gaps,
+            result.peer,
         )
 
 
@@ -241,18 +241,18 @@ class WorkerProber:
                 continue
         return await self._local.probe(key, depth, deadline, slot, on_long)
 
-    def hurry(self, key: InstanceKey, slot: Slot) -> None:
-        """Raise the priority of a waiting probe; see `ports.Prober.hurry`."""
+    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+        """Raise the priority of a waiting probe; see `ports.Prober.prioritize`."""
         worker = self._places.get(key)
         if worker is None:
-            self._local.hurry(key, slot)
+            self._local.prioritize(key, slot)
         else:
             worker.send(Hurry(key, slot))
 
     def pools(self) -> Sequence[PoolState]:
         """Return the state of each pool, summed over all processes."""
         states = (self._local.pools(), *(worker.pools for worker in self._workers))
-        return [_together([each for each in pool if each is not None]) for pool in zip_longest(*states)]
+        return [_sum_pools([state for state in pool if state is not None]) for pool in zip_longest(*states)]
 
     def forget(self, key: InstanceKey) -> None:
         """Close the connection to a server."""
@@ -283,11 +283,11 @@ async def _end_process(process: asyncio.subprocess.Process) -> None:
         await process.wait()
 
 
-def _together(pools: Sequence[PoolState]) -> PoolState:
+def _sum_pools(pools: Sequence[PoolState]) -> PoolState:
     return PoolState(
         pools[0].name,
-        sum(each.places for each in pools),
-        sum(each.running for each in pools),
-        sum(each.waiting for each in pools),
-        max((each.longest_wait for each in pools if each.longest_wait is not None), default=None),
+        sum(pool.places for pool in pools),
+        sum(pool.running for pool in pools),
+        sum(pool.waiting for pool in pools),
+        max((pool.longest_wait for pool in pools if pool.longest_wait is not None), default=None),
     )

@@ -57,7 +57,7 @@ async def _change(asked: Asked, method: str, instance: pb.Endpoint, **fields: An
     return change
 
 
-async def _as_it_is(asked: Asked, instance: pb.Endpoint, message: str) -> Envelope:
+async def _refreshed(asked: Asked, instance: pb.Endpoint, message: str) -> Envelope:
     """Read an instance again and return it: discovery may not have read it since the change."""
     read = (await asked.client.call(DISCOVERY, "Refresh", endpoint=instance)).instance
     return Envelope((await asked.client.fleet(values.name_of(instance))).instance(read), message)
@@ -66,7 +66,7 @@ async def _as_it_is(asked: Asked, instance: pb.Endpoint, message: str) -> Envelo
 async def _single(asked: Asked, method: str, **fields: Any) -> Any:
     instance = asked.instance()
     await _change(asked, method, instance, **fields)
-    return await _as_it_is(asked, instance, f"{method}: {values.name_of(instance)}")
+    return await _refreshed(asked, instance, f"{method}: {values.name_of(instance)}")
 
 
 def _simple(method: str, **fields: Any) -> Handler:
@@ -86,9 +86,9 @@ async def _moved(asked: Asked, below: pb.Endpoint) -> Any:
     change = await _change(
         asked, "RelocateReplicas", asked.instance(), below=below, pattern=asked.query.get("pattern", "")
     )
-    names = {values.name_of(each.instance) for each in change.steps} - {values.name_of(below)}
+    names = {values.name_of(step.instance) for step in change.steps} - {values.name_of(below)}
     fleet = await asked.client.fleet(values.name_of(below))
-    return Envelope(values.listed((fleet.instances[each] for each in sorted(names) if each in fleet.instances), fleet))
+    return Envelope(values.listed((fleet.instances[name] for name in sorted(names) if name in fleet.instances), fleet))
 
 
 async def _relocate_replicas(asked: Asked) -> Any:
@@ -96,17 +96,17 @@ async def _relocate_replicas(asked: Asked) -> Any:
 
 
 async def _move_up_replicas(asked: Asked) -> Any:
-    found, _ = await asked.client.instance(asked.instance())
-    if not found.channels:
-        raise BadRequest(f"{values.name_of(found.endpoint)} has no source")
-    return await _moved(asked, found.channels[0].source)
+    instance, _ = await asked.client.instance(asked.instance())
+    if not instance.channels:
+        raise BadRequest(f"{values.name_of(instance.endpoint)} has no source")
+    return await _moved(asked, instance.channels[0].source)
 
 
 async def _repoint_replicas(asked: Asked) -> Any:
-    found, fleet = await asked.client.instance(asked.instance())
-    replicas = fleet.replicas_of(found)
-    for each in replicas:
-        await _change(asked, "Repoint", each.endpoint)
+    instance, fleet = await asked.client.instance(asked.instance())
+    replicas = fleet.replicas_of(instance)
+    for replica in replicas:
+        await _change(asked, "Repoint", replica.endpoint)
     return Envelope(values.listed(replicas, fleet))
 
 
@@ -127,13 +127,13 @@ async def _kill(asked: Asked) -> Any:
 
 
 async def _discover(asked: Asked) -> Any:
-    found = (await asked.client.call(DISCOVERY, "Discover", endpoint=asked.instance())).instance
-    fleet = await asked.client.fleet(values.name_of(found.endpoint))
-    return Envelope(fleet.instance(found), f"Instance discovered: {values.name_of(found.endpoint)}")
+    instance = (await asked.client.call(DISCOVERY, "Discover", endpoint=asked.instance())).instance
+    fleet = await asked.client.fleet(values.name_of(instance.endpoint))
+    return Envelope(fleet.instance(instance), f"Instance discovered: {values.name_of(instance.endpoint)}")
 
 
 async def _refresh(asked: Asked) -> Any:
-    return await _as_it_is(asked, asked.instance(), "Instance refreshed")
+    return await _refreshed(asked, asked.instance(), "Instance refreshed")
 
 
 async def _forget(asked: Asked) -> Any:
@@ -206,14 +206,14 @@ async def _untag(asked: Asked) -> Any:
 
 async def _untag_all(asked: Asked) -> Any:
     text = asked.query.get("tag") or "=".join(filter(None, asked.path[:2]))
-    found = await tagged(asked.client, text)
-    for each in found:
-        await asked.client.call(REGISTRY, "DeleteTag", instance=each, name=text.partition("=")[0], owner=asked.user)
-    return Envelope([values.key(each) for each in found], f"{text} removed from {len(found)} instances")
+    endpoints = await tagged(asked.client, text)
+    for target in endpoints:
+        await asked.client.call(REGISTRY, "DeleteTag", instance=target, name=text.partition("=")[0], owner=asked.user)
+    return Envelope([values.key(target) for target in endpoints], f"{text} removed from {len(endpoints)} instances")
 
 
 async def _submit_pool(asked: Asked) -> Any:
-    pairs = [each.strip().rpartition(":") for each in asked.query.get("instances", "").split(",") if each.strip()]
+    pairs = [name.strip().rpartition(":") for name in asked.query.get("instances", "").split(",") if name.strip()]
     members = [endpoint(host, port) for host, _, port in pairs]
     if members:
         await asked.client.call(REGISTRY, "SetPool", name=asked.at(0), instances=members, owner=asked.user)
@@ -239,18 +239,18 @@ async def _ended(asked: Asked, started: recovery_pb2.Recovery) -> Envelope:
     Raises:
         BadRequest: It failed, or did not end in time.
     """
-    deadline, found = time.monotonic() + _END_WITHIN_S, started
-    while found.state == recovery_pb2.Recovery.STATE_RUNNING or not found.state:
+    deadline, recovery = time.monotonic() + _END_WITHIN_S, started
+    while recovery.state == recovery_pb2.Recovery.STATE_RUNNING or not recovery.state:
         if time.monotonic() > deadline:
             raise BadRequest(
                 f"the recovery {started.recovery_id} still runs: `primacy recoveries {started.recovery_id}`"
             )
         await asyncio.sleep(_LOOK_S)
-        found = (await asked.client.call(RECOVERY, "GetRecovery", recovery_id=started.recovery_id)).recovery
-    content = values.recovery(found)
+        recovery = (await asked.client.call(RECOVERY, "GetRecovery", recovery_id=started.recovery_id)).recovery
+    content = values.recovery(recovery)
     if not content["IsSuccessful"]:
-        raise BadRequest(found.error or "the recovery failed")
-    return Envelope(content, f"Recovery {found.recovery_id} succeeded")
+        raise BadRequest(recovery.error or "the recovery failed")
+    return Envelope(content, f"Recovery {recovery.recovery_id} succeeded")
 
 
 def _answers_again(recovery: recovery_pb2.Recovery) -> bool:
@@ -263,8 +263,8 @@ def _answers_again(recovery: recovery_pb2.Recovery) -> bool:
 async def _recover(asked: Asked) -> Any:
     """Start the recovery for a finding. `orchestrator-client` calls this twice, and gets the same recovery."""
     failed = asked.instance()
-    by_finding = (each for each in await recoveries(asked, instance=failed) if each.orchestrator_code)
-    newest = next((each for each in by_finding if each.failed == failed), None)
+    by_finding = (recovery for recovery in await recoveries(asked, instance=failed) if recovery.orchestrator_code)
+    newest = next((recovery for recovery in by_finding if recovery.failed == failed), None)
     if newest is not None and _answers_again(newest):
         started = newest
     else:
@@ -307,8 +307,8 @@ async def _acknowledge(asked: Asked) -> Any:
             which = {"all": True}
     if not comment:
         raise BadRequest("an acknowledgement needs a comment")
-    found = await asked.client.call(RECOVERY, "Acknowledge", owner=asked.user, comment=comment, **which)
-    return Envelope(found.count, f"Acknowledged {found.count} recoveries")
+    response = await asked.client.call(RECOVERY, "Acknowledge", owner=asked.user, comment=comment, **which)
+    return Envelope(response.count, f"Acknowledged {response.count} recoveries")
 
 
 def _switch(value: str, word: str) -> Handler:
@@ -325,11 +325,11 @@ def _switch(value: str, word: str) -> Handler:
 
 async def _yield(asked: Asked) -> Any:
     """Make a member the leader, given its host or name."""
-    for each in (await group(asked)).members:
-        hosts = {each.raft_endpoint, each.api_endpoint}
-        if asked.at(0) in {each.name, *hosts, *(host.rpartition(":")[0] for host in hosts)}:
-            await asked.client.call(GROUP, "TransferLeadership", member_id=each.member_id)
-            return Envelope(each.name, f"{each.name} becomes the leader")
+    for member in (await group(asked)).members:
+        hosts = {member.raft_endpoint, member.api_endpoint}
+        if asked.at(0) in {member.name, *hosts, *(host.rpartition(":")[0] for host in hosts)}:
+            await asked.client.call(GROUP, "TransferLeadership", member_id=member.member_id)
+            return Envelope(member.name, f"{member.name} becomes the leader")
     raise BadRequest(f"no member has the name or host {asked.at(0)}")
 
 

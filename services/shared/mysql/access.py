@@ -68,7 +68,7 @@ class MysqlAccess(ServiceSettings):
     proof. `true` also keeps replicas from requesting the key of a new source."""
 
     @model_validator(mode="after")
-    def _files_go_together(self) -> Self:
+    def _check_tls_files(self) -> Self:
         if (self.mysql_tls_cert_file is None) != (self.mysql_tls_key_file is None):
             raise ValueError("set both mysql_tls_cert_file and mysql_tls_key_file, or neither")
         return self

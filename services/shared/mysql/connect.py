@@ -158,7 +158,7 @@ class MysqlConnection:
         """Address of the server; empty until the connection is open."""
         self.progress = 0
         """Grows with each complete response of `read_each`, and with each part of a long one."""
-        self._heard_bytes = 0  # Since the last such part.
+        self._received_bytes = 0  # Since the last such part.
 
     @classmethod
     def connect(cls, key: InstanceKey, settings: ConnectionSettings) -> Self:
@@ -281,7 +281,7 @@ class MysqlConnection:
         try:
             if current.gettimeout() != 0:
                 current.settimeout(0)
-            self._tell_from(current, self._lengths.get(statements, 0) - _SHORTER)
+            self._set_low_water_mark(current, self._lengths.get(statements, 0) - _SHORTER)
             # An unread response would be mixed up with the new one.
             sent = not self._asked and current.send(packet) == len(packet)
         except OSError:
@@ -292,9 +292,9 @@ class MysqlConnection:
             self.close()  # It is unknown how much of the packet the server has received.
         return sent
 
-    def _hear(self, current: socket.socket) -> bytes:
+    def _recv(self, current: socket.socket) -> bytes:
         received = current.recv(RECEIVE_SIZE)
-        parts, self._heard_bytes = divmod(self._heard_bytes + len(received), RECEIVE_SIZE)
+        parts, self._received_bytes = divmod(self._received_bytes + len(received), RECEIVE_SIZE)
         self.progress += parts
         return received
 
@@ -328,13 +328,13 @@ class MysqlConnection:
             raise ConnectionLost(str(self.key), 2014, "there is an unread response to other statements")
         if not asked and not wait:
             raise AnswerPending
-        receive = partial(self._hear, current) if wait else sparing(current.recv)
+        receive = partial(self._recv, current) if wait else sparing(current.recv)
         reader = ResultReader(receive, columns, self._received)
         self._received = b""
         try:
             if wait:
                 self._limit_waits(current)
-                self._tell_from(current, 1)
+                self._set_low_water_mark(current, 1)
             if not asked:
                 current.sendall(_query_packet(statements))
             results = reader.read(statements, before)
@@ -344,7 +344,8 @@ class MysqlConnection:
             return results
         except (BlockingIOError, ssl.SSLWantReadError):
             self._asked, self._received = asked, reader.received
-            self._tell_from(current, 1)  # The response may be shorter than the last one: notify of every further byte.
+            # The response may be shorter than the last one: notify of every further byte.
+            self._set_low_water_mark(current, 1)
             raise AnswerPending from None
         except StatementRefused as refusal:
             refused = error_kind(refusal.number)(str(self.key), refusal.number, refusal.text)
@@ -376,7 +377,7 @@ class MysqlConnection:
         if current.gettimeout() != limit:
             current.settimeout(limit)
 
-    def _tell_from(self, current: socket.socket, least: int) -> None:
+    def _set_low_water_mark(self, current: socket.socket, least: int) -> None:
         """Set how many received bytes wake the event loop; makes a system call only if the value changes."""
         if self._least != (least := max(least, 1)):
             current.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, least)

@@ -30,9 +30,9 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     A position has only the newest transaction of each domain. As soon as a server has applied a newer one of its
     source, its position no longer shows what it wrote before; the state of its binary log still does.
     """
-    known_of = [_had(other) for other in others]
+    known_of = [_newest_known(other) for other in others]
     pieces = []
-    for (domain, writer), last in _had(server).items():
+    for (domain, writer), last in _newest_known(server).items():
         known = max(
             (sequences[domain, writer] for sequences in known_of if (domain, writer) in sequences), default=None
         )
@@ -42,7 +42,7 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     return ",".join(pieces)
 
 
-def _had(server: Instance) -> dict[tuple[int, int], int]:
+def _newest_known(server: Instance) -> dict[tuple[int, int], int]:
     """Return the newest transaction of each domain and writer that a server is known to have had.
 
     The result is empty if the server does not log replicated transactions: then its log shows only its own.

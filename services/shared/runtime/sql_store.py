@@ -83,8 +83,8 @@ def _version(connection: sa.Connection, version_table: str) -> str | None:
     version = sa.table(version_table, sa.column("version_num"))
     if not sa.inspect(connection).has_table(version.name):
         return None
-    found: str | None = connection.execute(sa.select(version.c.version_num)).scalar()
-    return found
+    revision: str | None = connection.execute(sa.select(version.c.version_num)).scalar()
+    return revision
 
 
 def shown(url: str) -> str:

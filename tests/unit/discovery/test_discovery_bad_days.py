@@ -204,7 +204,7 @@ async def test_hung_servers_fill_their_pool_and_no_other(prober: PymysqlProber) 
         await eventually(lambda: _pool_usage(prober, Pool.SUSPECT) == (2, 1), within=10)
         with mysql_stand_in(Server()) as server:
             assert isinstance((await probe(prober, server.key, ROUTINE)).outcome, Instance)
-        prober.hurry(third, Slot(Pool.BURST, Rank.PRIMARY))  # Somebody waits for it now: it begins at once.
+        prober.prioritize(third, Slot(Pool.BURST, Rank.PRIMARY))  # Somebody waits for it now: it begins at once.
         await eventually(reached.is_set, within=10)
         assert _pool_usage(prober, Pool.BURST) == (1, 0)
         assert _pool_usage(prober, Pool.SUSPECT) == (2, 0)

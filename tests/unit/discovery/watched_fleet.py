@@ -128,7 +128,7 @@ class ScriptedProber:
         outcome = self.answers.get(key, TIMED_OUT)
         return ProbeResult(key, depth, outcome, started_ns, self.clock.boottime_ns(), self.clock.utc_now())
 
-    def hurry(self, key: InstanceKey, slot: Slot) -> None: ...
+    def prioritize(self, key: InstanceKey, slot: Slot) -> None: ...
     def pools(self) -> list[PoolState]:
         return []
 
