@@ -108,7 +108,8 @@ class SetReadOnly(Operation, frozen=True):
             complete: bool | None = (self.read_only and self.administrators) or None
         else:
             complete = self.read_only and self.administrators is not False
-        return altered(instance, read_only=self.read_only, super_read_only=complete)
+        write_time = instance.read_only_write_time if self.read_only and not complete else None
+        return altered(instance, read_only=self.read_only, super_read_only=complete, read_only_write_time=write_time)
 
     def undo(self, before: Instance) -> Operations:
         if before.read_only is None or self.apply(before) == before:
@@ -128,6 +129,9 @@ class RefuseAllWrites(SetReadOnly, frozen=True):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (lock_out(*super().sql(dialect), replicates=self.replicates),)
+
+    def apply(self, instance: Instance) -> Instance:
+        return altered(super().apply(instance), read_only_write_time=None)
 
 
 class SetOfflineMode(Operation, frozen=True):

@@ -11,6 +11,7 @@ import pytest
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.shared.runtime.clock import utc_now
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import replicate
@@ -94,6 +95,29 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             assert "'root'@'%' may still write" in fence_of(finished)
         finally:
             node_state.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_executor_counts_a_read_only_writer_only_until_it_is_fenced() -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+        world = await LabWorld.of(fleet)
+        p, r1 = fleet
+        try:
+            await p.execute("SET GLOBAL read_only = 1")
+            await r1.execute("STOP SLAVE", "RESET SLAVE ALL", "SET GLOBAL read_only = 0")
+            await world.look()
+            reading = await world.executor.read(world.snapshot.instances[key_of(p)])
+            discovered = replace(reading, read_only_write_time=utc_now())
+            await p.execute("INSERT INTO app.writes (id) VALUES (1)")
+            assert (await world.executor.read(discovered)).takes_writes
+
+            await world.carry_out(former(p, r1))
+            fenced = await world.executor.read(discovered)
+            assert fenced.reading.last_check_valid
+            assert not fenced.takes_writes
+        finally:
+            world.executor.stop()
 
 
 async def has(instance: LabInstance, numbers: list[int]) -> bool:
