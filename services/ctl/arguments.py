@@ -104,7 +104,7 @@ def _field(field: Any, value: Any) -> Any:
         case "", _:
             return None
         case list(), _:
-            return [_field(field, each) for each in value]
+            return [_field(field, element) for element in value]
         case _, "Endpoint":
             return parse_endpoint(value)
         case "0" | "0s", "Duration" if field.name == "delay":

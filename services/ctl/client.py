@@ -321,8 +321,8 @@ GET_STATUS: Final = GROUP.call(lambda stub: stub.GetStatus, consensus_pb2.GetSta
 
 def members(group: consensus_pb2.GetStatusResponse) -> tuple[NodeAddress, ...]:
     """Return the nodes that a member knows, by id, except those with a non-standard port layout."""
-    found = (node_of(peer.member) for peer in group.peers)
-    return tuple(node for node in found if node is not None)
+    nodes = (node_of(peer.member) for peer in group.peers)
+    return tuple(node for node in nodes if node is not None)
 
 
 def node_of(member: consensus_pb2.Member) -> NodeAddress | None:
@@ -342,18 +342,18 @@ async def known_nodes(suite: Suite) -> tuple[NodeAddress, ...]:
     known = members(group)
     if set(suite.nodes) <= set(known):
         return union(suite.nodes, known)
-    found = set().union(*await asyncio.gather(*map(_addresses, known)))
-    own = [node in known or found.isdisjoint(await _addresses(node)) for node in suite.nodes]
+    addresses = set().union(*await asyncio.gather(*map(_addresses, known)))
+    own = [node in known or addresses.isdisjoint(await _addresses(node)) for node in suite.nodes]
     return union(itertools.compress(suite.nodes, own), known)
 
 
 async def _addresses(node: NodeAddress) -> set[tuple[str, int]]:
     """Return the addresses to which the name of a node resolves, with its base port; empty if it does not."""
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(node.host, node.base_port, type=socket.SOCK_STREAM)
+        address_infos = await asyncio.get_running_loop().getaddrinfo(node.host, node.base_port, type=socket.SOCK_STREAM)
     except OSError:
         return set()
-    return {(str(address[0]), node.base_port) for *_, address in found}
+    return {(str(address[0]), node.base_port) for *_, address in address_infos}
 
 
 async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:

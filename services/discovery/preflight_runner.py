@@ -71,12 +71,12 @@ class PreflightRunner:
     async def _inspect(self, cluster: str) -> Report:
         async with self._turn:
             del self._waiting[cluster]
-            probed = await asyncio.gather(*(self._probe(each.key) for each in self._app.instances(cluster)))
-            instances = [each for each in probed if each is not None]
-            answering = [each for each in instances if _answers(each)]
-            users = {user for each in answering for user in _replication_users(each)}
-            servers = await asyncio.gather(*(self._read(each, users) for each in answering))
-            unread = tuple(each.key for each in instances if each not in answering)
+            probed = await asyncio.gather(*(self._probe(instance.key) for instance in self._app.instances(cluster)))
+            instances = [probe for probe in probed if probe is not None]
+            answering = [instance for instance in instances if _answers(instance)]
+            users = {user for instance in answering for user in _replication_users(instance)}
+            servers = await asyncio.gather(*(self._read(instance, users) for instance in answering))
+            unread = tuple(instance.key for instance in instances if instance not in answering)
             primary = self._app.cluster(cluster).primary
             return report(ClusterReading(primary, tuple(servers), unread, self._replication_user))
 
@@ -115,8 +115,8 @@ class PreflightRunner:
             return probes, {}
         hosts = (await self._queries.ask(key, {_HOSTS: select_hosts(user)})).rows.get(_HOSTS)
         if hosts is None or len(hosts) != 1:
-            found = "could not be read" if hosts is None else f"has {len(hosts)} entries, not one"
-            return Account(user), {GRANTS: f"the account {user} of recoveries {found}"}
+            problem = "could not be read" if hosts is None else f"has {len(hosts)} entries, not one"
+            return Account(user), {GRANTS: f"the account {user} of recoveries {problem}"}
         host = str(hosts[0]["host"])
         answers = await self._queries.ask(key, {GRANTS: show_grants(user, host)})
         return Account(f"{user}@{host}", _grants(answers.rows.get(GRANTS))), _gaps(answers)
@@ -128,7 +128,9 @@ def _answers(instance: Instance) -> bool:
 
 
 def _replication_users(instance: Instance) -> list[str]:
-    return [each.settings.user for each in instance.channels if each.settings is not None and each.settings.user]
+    return [
+        channel.settings.user for channel in instance.channels if channel.settings is not None and channel.settings.user
+    ]
 
 
 def _text(rows: Rows | None, column: str) -> str:

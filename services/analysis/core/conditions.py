@@ -44,7 +44,7 @@ def _answer(c: InstanceFacts) -> str:
     return f"its last probe failed: {c.error}" if c.error else "its last probe failed or has been hanging"
 
 
-def _partly(c: InstanceFacts) -> str:
+def _probe_result_text(c: InstanceFacts) -> str:
     return "the last probe got an incomplete answer" if c.partial else "the last probe got no answer"
 
 
@@ -159,8 +159,8 @@ CANNOT_REACH_SOURCE: Final = Condition(
 )
 ANSWERS: Final = Condition("it responds", lambda c: c.answers, _answer)
 DOES_NOT_ANSWER: Final = Condition("it does not respond", lambda c: not c.answers, _answer)
-ANSWERED_NOTHING: Final = Condition("the last probe did not fail half-way", lambda c: not c.partial, _partly)
-ANSWERED_PARTLY: Final = Condition("the last probe failed half-way", lambda c: c.partial, _partly)
+ANSWERED_NOTHING: Final = Condition("the last probe did not fail half-way", lambda c: not c.partial, _probe_result_text)
+ANSWERED_PARTLY: Final = Condition("the last probe failed half-way", lambda c: c.partial, _probe_result_text)
 
 NO_REPLICAS: Final = Condition("it has no replicas", lambda c: c.counts.replicas == 0, _replicas)
 HAS_REPLICAS: Final = Condition("it has replicas", lambda c: c.counts.replicas > 0, _replicas)

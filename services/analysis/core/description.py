@@ -190,9 +190,9 @@ _WAYS: Final[Mapping[FindingKind, str]] = {
 
 def remedy(kind: FindingKind, instance: InstanceKey) -> str:
     """Return the command or action that resolves a finding."""
-    found = way_out(kind)
-    if found:
-        return found
+    advice = way_out(kind)
+    if advice:
+        return advice
     return f"primacy recover {instance}; `primacy blockers` shows why it does not start automatically"
 
 
@@ -205,33 +205,33 @@ _RANKS: Final = {kind: 2 * number for number, kind in enumerate(NoticeKind)}
 """Even numbers, so that findings of the decision table can be placed between two notices."""
 
 
-def severity_of(each: Reported) -> Severity:
-    return each.severity if isinstance(each, Finding) else rating_of(each.kind).severity
+def severity_of(finding: Reported) -> Severity:
+    return finding.severity if isinstance(finding, Finding) else rating_of(finding.kind).severity
 
 
-def place_of(each: Reported) -> tuple[int, int, int, int, int, str, int]:
+def place_of(finding: Reported) -> tuple[int, int, int, int, int, str, int]:
     """Return the sort key for lists: severity, then importance; findings of the decision table keep their own order.
 
     A source that does not respond is as important as a server that is down. A finding about all replicas of a server
     comes after the notices about each replica, which name the cause.
     """
-    if isinstance(each, Finding):
-        about_source = each.kind.name.startswith(("DEAD_", "UNREACHABLE_", "LOCKED_"))
+    if isinstance(finding, Finding):
+        about_source = finding.kind.name.startswith(("DEAD_", "UNREACHABLE_", "LOCKED_"))
         like = NoticeKind.SERVER_DOWN if about_source else NoticeKind.NOT_PROTECTED
-        return -severity_of(each), _RANKS[like] - 1, *each.place
-    return -severity_of(each), _RANKS[each.kind], 0, 0, 0, each.instance.host, each.instance.port
+        return -severity_of(finding), _RANKS[like] - 1, *finding.place
+    return -severity_of(finding), _RANKS[finding.kind], 0, 0, 0, finding.instance.host, finding.instance.port
 
 
-def is_listed(each: Reported, least: Severity | None) -> bool:
+def is_listed(finding: Reported, least: Severity | None) -> bool:
     """Return whether a list shows a finding or notice; `least` None = everything except informational notices."""
     if least is None:
-        return isinstance(each, Finding) or severity_of(each) > Severity.INFO
-    return severity_of(each) >= least
+        return isinstance(finding, Finding) or severity_of(finding) > Severity.INFO
+    return severity_of(finding) >= least
 
 
-def is_pending(each: Reported, now: datetime) -> bool:
+def is_pending(finding: Reported, now: datetime) -> bool:
     """Return whether a finding or notice is so recent that it may end by itself, as after a restart."""
-    return each.detect_time is not None and now < each.detect_time + rating_of(each.kind).patience
+    return finding.detect_time is not None and now < finding.detect_time + rating_of(finding.kind).patience
 
 
 @dataclass(frozen=True, slots=True)

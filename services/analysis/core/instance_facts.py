@@ -54,7 +54,7 @@ def disproved_claims(
     since = _refused_since(subject)
     if since is None or not any(view.unanswered for view in views):
         return frozenset()
-    if all((each.reading.last_seen_time or since) - since < LATEST for each in replicas):
+    if all((replica.reading.last_seen_time or since) - since < LATEST for replica in replicas):
         return frozenset()
     return frozenset(view.key for view in views if view.claims_to_replicate or view.rejected)
 

@@ -149,7 +149,7 @@ def check_cluster(
 def _in_operator_downtime(instance: Instance | None, now: datetime) -> bool:
     if instance is None or instance.downtime is None:
         return False
-    return in_downtime(instance, now) and instance.downtime.by_people
+    return in_downtime(instance, now) and instance.downtime.by_operator
 
 
 class Notices:

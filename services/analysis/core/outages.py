@@ -24,7 +24,7 @@ from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import Flavor, GroupState
 from services.shared.topology.sources import Upstream, unpromotable_because, upstream_of
 
-_SAY_NO_ANSWER: Final = frozenset(each for each in FindingKind if each.name.startswith(("DEAD_", "UNREACHABLE_")))
+_SAY_NO_ANSWER: Final = frozenset(kind for kind in FindingKind if kind.name.startswith(("DEAD_", "UNREACHABLE_")))
 """Findings of the decision table that already report that the server does not respond."""
 _SAY_UNPROTECTED: Final = frozenset(
     {
@@ -63,24 +63,24 @@ _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 
 def _answer(instance: Instance, name: str = "it") -> str:
     error, useless = instance.reading.error, instance.reading.failure_kind in _USELESS
-    said = f"{name} responds, but cannot be read" if useless else f"{name} does not respond"
-    return f"{said} ({error})" if error else said
+    description = f"{name} responds, but cannot be read" if useless else f"{name} does not respond"
+    return f"{description} ({error})" if error else description
 
 
 def _no_writer(view: ClusterView) -> Iterator[Seen]:
     """Report a cluster without a writable primary, unless it never had one, such as a new single server."""
     context = view.context.judged
-    if any(each.leads and context.get(each.key) is not _LOCKED for each in view.in_order()):
+    if any(instance.leads and context.get(instance.key) is not _LOCKED for instance in view.in_order()):
         return
-    if any(each.reading.outdated for each in view.in_order()):
+    if any(instance.reading.outdated for instance in view.in_order()):
         return  # The reading is outdated: whether the server accepts writes is unknown.
-    if any(each.reading.has_failed and view.feeds(each.key) for each in view.in_order()):
+    if any(instance.reading.has_failed and view.feeds(instance.key) for instance in view.in_order()):
         return  # Only this node cannot reach it; its replicas still receive from it.
     if view.primary is not None and context.get(view.primary.key) is FindingKind.UNREACHABLE_PRIMARY:
         return  # It is alive, and may accept writes.
     if view.cluster.epoch == 0 and len(view.instances) < 2:
         return
-    first = view.primary or next((each for each in view.in_order() if not each.sources), None)
+    first = view.primary or next((instance for instance in view.in_order() if not instance.sources), None)
     first = first or next(iter(view.in_order()), None)
     if first is not None and first.reading.last_seen_time is not None and first.read_only is not None:
         cause, remedy = _why_no_writer(view, first)
@@ -89,10 +89,10 @@ def _no_writer(view: ClusterView) -> Iterator[Seen]:
 
 
 def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
-    for each in view.in_order():
-        if each.reading.last_check_valid and each.group is not None and not each.group.can_commit:
-            return _without_majority(each, each.group)
-    replaceable = any(each.reading.last_check_valid for each in view.in_order() if each.key != first.key)
+    for instance in view.in_order():
+        if instance.reading.last_check_valid and instance.group is not None and not instance.group.can_commit:
+            return _without_majority(instance, instance.group)
+    replaceable = any(instance.reading.last_check_valid for instance in view.in_order() if instance.key != first.key)
     if not first.reading.last_check_valid:
         if not replaceable:
             return (
@@ -126,17 +126,17 @@ def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:
 
 
 def _several_primaries(view: ClusterView) -> Iterator[Seen]:
-    found = [each for each in view.in_order() if each.leads and not each.co_primary]
-    single = [each for each in found if each.group is None or each.group.single_primary is not False]
-    if len(found) < 2 or not single:
+    primaries = [instance for instance in view.in_order() if instance.leads and not instance.co_primary]
+    single = [primary for primary in primaries if primary.group is None or primary.group.single_primary is not False]
+    if len(primaries) < 2 or not single:
         return
     right = view.cluster.primary
-    names = names_of([each.key for each in found])
-    for each in single:
-        if each.key != right:
+    names = names_of([primary.key for primary in primaries])
+    for primary in single:
+        if primary.key != right:
             published = f"; the primary is {right}" if right is not None else ""
-            remedy = f"primacy read-only {each.key} on; then primacy rejoin {each.key}"
-            yield Seen(each.key, f"these servers accept writes at the same time: {names}{published}", remedy)
+            remedy = f"primacy read-only {primary.key} on; then primacy rejoin {primary.key}"
+            yield Seen(primary.key, f"these servers accept writes at the same time: {names}{published}", remedy)
 
 
 def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
@@ -161,22 +161,25 @@ def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
 
 
 def _down(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        if not each.reading.has_failed or each.reading.failure_kind in OURS:
+    for instance in view.in_order():
+        if not instance.reading.has_failed or instance.reading.failure_kind in OURS:
             continue
-        if view.context.judged.get(each.key) in _SAY_NO_ANSWER:
+        if view.context.judged.get(instance.key) in _SAY_NO_ANSWER:
             continue
-        forget = f"if it is permanently gone: primacy forget {each.key}"
-        if each.reading.failure_kind in _USELESS:
-            yield Seen(each.key, _answer(each), f"remove the cause that the error names; {forget}")
-        elif each.reading.last_seen_time is None:
-            yield Seen(each.key, f"{_answer(each)}, and never did", f"check its address; {forget}")
-        elif _was_replaced(each, view):
-            remedy = f"start it, then primacy rejoin {each.key}; {forget}"
-            said = f"{_answer(each)} and may have errant transactions; {view.cluster.primary} was promoted in its place"
-            yield Seen(each.key, said, remedy)
+        forget = f"if it is permanently gone: primacy forget {instance.key}"
+        if instance.reading.failure_kind in _USELESS:
+            yield Seen(instance.key, _answer(instance), f"remove the cause that the error names; {forget}")
+        elif instance.reading.last_seen_time is None:
+            yield Seen(instance.key, f"{_answer(instance)}, and never did", f"check its address; {forget}")
+        elif _was_replaced(instance, view):
+            remedy = f"start it, then primacy rejoin {instance.key}; {forget}"
+            description = (
+                f"{_answer(instance)} and may have errant transactions; "
+                f"{view.cluster.primary} was promoted in its place"
+            )
+            yield Seen(instance.key, description, remedy)
         else:
-            yield Seen(each.key, _answer(each), f"start mysqld there; {forget}")
+            yield Seen(instance.key, _answer(instance), f"start mysqld there; {forget}")
 
 
 def _was_replaced(instance: Instance, view: ClusterView) -> bool:
@@ -184,26 +187,26 @@ def _was_replaced(instance: Instance, view: ClusterView) -> bool:
 
 
 def _refused(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        reason = OURS.get(each.reading.failure_kind) if each.reading.failure_kind is not None else None
-        if reason is not None and not each.reading.last_check_valid:
-            said = f"{reason[0]}: {each.reading.error}" if each.reading.error else reason[0]
-            yield Seen(each.key, said, f"{reason[1]}; until then a live server may be treated as dead")
+    for instance in view.in_order():
+        reason = OURS.get(instance.reading.failure_kind) if instance.reading.failure_kind is not None else None
+        if reason is not None and not instance.reading.last_check_valid:
+            description = f"{reason[0]}: {instance.reading.error}" if instance.reading.error else reason[0]
+            yield Seen(instance.key, description, f"{reason[1]}; until then a live server may be treated as dead")
 
 
 def _impaired(view: ClusterView) -> Iterator[Seen]:
-    for each in view.in_order():
-        words = [IMPAIRED[problem] for problem in each.problems if problem in IMPAIRED]
+    for instance in view.in_order():
+        words = [IMPAIRED[problem] for problem in instance.problems if problem in IMPAIRED]
         if words:
-            switchover = f"primacy switchover {each.key}, while it still responds"
-            remedy = switchover if each.key == view.cluster.primary else "check its disks, locks and connections"
-            yield Seen(each.key, "; ".join(words), remedy)
+            switchover = f"primacy switchover {instance.key}, while it still responds"
+            remedy = switchover if instance.key == view.cluster.primary else "check its disks, locks and connections"
+            yield Seen(instance.key, "; ".join(words), remedy)
 
 
 def _error(channel: ReplicationChannel) -> tuple[int, str, str]:
     """Return the error that stopped a channel: number, text and thread; for the applier, the error of its worker."""
     if channel.sql_errno and channel.sql_state is not ThreadState.ON:
-        worker = next((each for each in channel.failed_workers if each.error_number), None)
+        worker = next((worker for worker in channel.failed_workers if worker.error_number), None)
         number, text = (channel.sql_errno, channel.sql_error) if worker is None else (worker.error_number, worker.error)
         return number, text, "applier"
     if channel.io_errno and channel.io_state is ThreadState.OFF and channel.io_errno not in CONNECTION_ERRORS:
@@ -230,15 +233,15 @@ def _not_receiving(view: ClusterView) -> Iterator[Seen]:
         if source is not None and source.reading.has_failed:
             if not _was_replaced(source, view):
                 continue  # The problem is its source, which has its own notice.
-            said = f"it still replicates from {source.key}, not from the new primary {view.cluster.primary}"
+            description = f"it still replicates from {source.key}, not from the new primary {view.cluster.primary}"
             remedy = f"primacy rejoin {replica.key}"
         elif channel.io_state is ThreadState.OFF:
-            said, remedy = "its IO thread is stopped", f"primacy replication start {replica.key}"
+            description, remedy = "its IO thread is stopped", f"primacy replication start {replica.key}"
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
-            said = f"it cannot connect to {channel.source}{error}"
+            description = f"it cannot connect to {channel.source}{error}"
             remedy = f"check the network to {channel.source} and the account; or primacy repoint {replica.key}"
-        yield Seen(replica.key, said, remedy)
+        yield Seen(replica.key, description, remedy)
 
 
 def _not_applying(view: ClusterView) -> Iterator[Seen]:
@@ -254,14 +257,14 @@ def _stranded(view: ClusterView) -> Iterator[Seen]:
     if primary is None or not primary.leads:
         return
     cut_off: list[tuple[Instance, Upstream]] = []
-    for each in view.in_order():
-        if each.key != primary.key and view.sources[each.key] and each.reading.last_check_valid:
-            above = upstream_of(each, view.at)
+    for instance in view.in_order():
+        if instance.key != primary.key and view.sources[instance.key] and instance.reading.last_check_valid:
+            above = upstream_of(instance, view.at)
             if above.complete and not above.includes(primary):
-                cut_off.append((each, above))
-    told = {seen.instance for check in _OWN_THREADS for seen in check(view)} if cut_off else set()
+                cut_off.append((instance, above))
+    explained = {seen.instance for check in _OWN_THREADS for seen in check(view)} if cut_off else set()
     for replica, above in cut_off:
-        if replica.key not in told:
+        if replica.key not in explained:
             yield _why_stranded(replica, above, primary, view)
 
 
@@ -276,8 +279,8 @@ def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: C
     else:
         why, first = f"receives nothing from the primary {primary.key}", f"repair replication at {end}, or "
     through = "" if end in view.sources[replica.key] else f" through {view.sources[replica.key][0]}"
-    said = f"it replicates from {end}{through}, which {why}: its data is out of date, even if it reports no lag"
-    return Seen(replica.key, said, f"{first}primacy rejoin {replica.key}")
+    description = f"it replicates from {end}{through}, which {why}: its data is out of date, even if it reports no lag"
+    return Seen(replica.key, description, f"{first}primacy rejoin {replica.key}")
 
 
 def _lagging(view: ClusterView) -> Iterator[Seen]:
@@ -300,44 +303,44 @@ def _unprotected(view: ClusterView) -> Iterator[Seen]:
         if not primary.leads or primary.key != view.cluster.primary or len(view.instances) < 2:
             continue
         replicas = view.replicas_of(primary.key)
-        by_gtid = any(channel.gtid_positioning for each in replicas for channel in each.channels)
-        reasons = [(each.key, unpromotable_because(each, by_gtid=by_gtid)) for each in replicas]
+        by_gtid = any(channel.gtid_positioning for replica in replicas for channel in replica.channels)
+        reasons = [(replica.key, unpromotable_because(replica, by_gtid=by_gtid)) for replica in replicas]
         if all(why for _, why in reasons) and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
-            told = "; ".join(f"{key}: {', '.join(why)}" for key, why in reasons[:3])
-            why = told or "no server replicates from it"
+            details = "; ".join(f"{key}: {', '.join(why)}" for key, why in reasons[:3])
+            why = details or "no server replicates from it"
             remedy = "repair or add a replica; primacy preflight shows what each one lacks"
             yield Seen(primary.key, f"if it fails now, no server can take over: {why}", remedy)
 
 
-def _apart(view: ClusterView) -> Iterator[tuple[Instance, bool]]:
+def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, bool]]:
     """Yield the servers that respond, accept no writes and have no source, and whether each is a former primary."""
-    former = {each.failed_server_uuid for each in view.context.recoveries if each.failed_server_uuid}
+    former = {recovery.failed_server_uuid for recovery in view.context.recoveries if recovery.failed_server_uuid}
     if view.primary is None or not view.primary.leads:
         return
-    for each in view.in_order():
-        if each.key == view.cluster.primary or view.sources[each.key] or each.leads:
+    for instance in view.in_order():
+        if instance.key == view.cluster.primary or view.sources[instance.key] or instance.leads:
             continue
-        if each.reading.last_check_valid and each.group is None:
-            yield each, each.server_uuid in former and not each.channels
+        if instance.reading.last_check_valid and instance.group is None:
+            yield instance, instance.server_uuid in former and not instance.channels
 
 
 def _can_rejoin(view: ClusterView) -> Iterator[Seen]:
-    for each, was_primary in _apart(view):
-        if was_primary and not alone(each, view):  # Errant transactions have their own notice.
-            said = f"it was the primary before {view.cluster.primary} and has not replicated since then"
-            yield Seen(each.key, said, f"primacy rejoin {each.key}")
+    for instance, was_primary in _read_only_without_source(view):
+        if was_primary and not alone(instance, view):  # Errant transactions have their own notice.
+            description = f"it was the primary before {view.cluster.primary} and has not replicated since then"
+            yield Seen(instance.key, description, f"primacy rejoin {instance.key}")
 
 
 def _detached(view: ClusterView) -> Iterator[Seen]:
-    for each, was_primary in _apart(view):
+    for instance, was_primary in _read_only_without_source(view):
         if was_primary:
             continue
-        if each.channels:
-            source = InstanceKey(each.channels[0].source.host.lstrip("/"), each.channels[0].source.port)
-            remedy = f"primacy reattach {each.key}, or primacy rejoin {each.key}"
-            yield Seen(each.key, f"it was detached from {source} and does not replicate", remedy)
+        if instance.channels:
+            source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)
+            remedy = f"primacy reattach {instance.key}, or primacy rejoin {instance.key}"
+            yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
         else:
-            yield Seen(each.key, "it has no source", f"primacy rejoin {each.key}")
+            yield Seen(instance.key, "it has no source", f"primacy rejoin {instance.key}")
 
 
 _OWN_THREADS: Final = (_broken, _not_receiving, _not_applying)
@@ -380,9 +383,9 @@ class LostCenter:
 def lost_centers(instances: Iterable[Instance]) -> Mapping[str, LostCenter]:
     known: Counter[str] = Counter()
     unreachable: Counter[str] = Counter()
-    for each in instances:
-        known[each.data_center] += 1
-        unreachable[each.data_center] += not each.reading.last_check_valid
+    for instance in instances:
+        known[instance.data_center] += 1
+        unreachable[instance.data_center] += not instance.reading.last_check_valid
     return {
         name: LostCenter(name, count, unreachable[name])
         for name, count in sorted(known.items())
@@ -401,10 +404,12 @@ def lost_among(
 
     def context(instance: Instance) -> list[Instance]:
         sources = (known.get(view.known_as(key)) for key in instance.sources)
-        return [*(each for each in sources if each is not None), *view.direct_replicas(instance.key)]
+        return [*(source for source in sources if source is not None), *view.direct_replicas(instance.key)]
 
-    found = {key: known[key] for key in found_at if key in known}
-    return lost.values(), {key: lost_with(each, context(each), lost.keys()) for key, each in found.items()}
+    instances = {key: known[key] for key in found_at if key in known}
+    return lost.values(), {
+        key: lost_with(instance, context(instance), lost.keys()) for key, instance in instances.items()
+    }
 
 
 def lost_with(instance: Instance, context: Iterable[Instance], lost: Collection[str]) -> str:
@@ -416,5 +421,5 @@ def lost_with(instance: Instance, context: Iterable[Instance], lost: Collection[
         lost: Names of the data centres that are lost.
     """
     concerned = context if instance.reading.last_check_valid else (instance,)
-    absent = (each.data_center for each in concerned if not each.reading.last_check_valid)
+    absent = (server.data_center for server in concerned if not server.reading.last_check_valid)
     return next((name for name in absent if name in lost), "")

@@ -86,7 +86,7 @@ def changing(
         name: Name of the command; None = the name of the function.
     """
 
-    def made(declared: Callable[..., None]) -> Callable[..., None]:
+    def decorate(declared: Callable[..., None]) -> Callable[..., None]:
         async def change(common: ChangeOptions, session: CommandSession, **given: Any) -> Exit:
             # `--timeout` is that of the whole call.
             named = {"timeout" if name == "wait" else name: value for name, value in given.items()}
@@ -95,14 +95,14 @@ def changing(
                 member = str(parse_instance(named["instance"]))
                 fields["expected_epoch"] = await expected_epoch(session.suite, member, common.epoch)
             asked = request(**fields)
-            return await _carry(session, method, asked, plan=common.plan)
+            return await _request_change(session, method, asked, plan=common.plan)
 
         return command(app, name, timeout=DEFAULT_TIMEOUT)(with_parameters_of(declared, change))
 
-    return made
+    return decorate
 
 
-async def _carry(
+async def _request_change(
     session: CommandSession,
     method: Method[topology_pb2_grpc.TopologyServiceAsyncStub, RequestT, Any],
     request: RequestT,
@@ -298,14 +298,20 @@ errant_app = typer.Typer(
 async def show(session: CommandSession, cluster: OnlyClusterArgument = "") -> Exit:
     """List the instances with errant transactions. Exit code 5 if there are any."""
     request = discovery_pb2.GetTopologyRequest(cluster=cluster)
-    found = (await session.suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, request))).snapshot
-    errant = [each for each in found.instances if each.errant_gtid_set or each.errant_gtid_unknown_reason]
-    told = {(each.endpoint.host, each.endpoint.port) for each in errant}
+    snapshot = (await session.suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, request))).snapshot
+    errant = [
+        instance for instance in snapshot.instances if instance.errant_gtid_set or instance.errant_gtid_unknown_reason
+    ]
+    endpoints = {(instance.endpoint.host, instance.endpoint.port) for instance in errant}
     findings = (await list_findings(session.suite, cluster)).findings
     # Analysis compares servers without a source with the primary.
-    apart = [each for each in findings if each.gtid_set and (each.instance.host, each.instance.port) not in told]
+    apart = [
+        finding
+        for finding in findings
+        if finding.gtid_set and (finding.instance.host, finding.instance.port) not in endpoints
+    ]
     session.show(lambda: errant_lines(errant, apart), {"instances": errant, "findings": apart})
-    return Exit.WRONG if apart or any(each.errant_gtid_set for each in errant) else Exit.OK
+    return Exit.WRONG if apart or any(instance.errant_gtid_set for instance in errant) else Exit.OK
 
 
 @changing(lambda stub: stub.InjectEmpty, pb.InjectEmptyRequest, errant_app)

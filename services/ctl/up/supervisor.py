@@ -105,7 +105,7 @@ async def listens(host_port: str) -> bool:
     return True
 
 
-def last_log_line(log_file: Path) -> str:
+def last_words(log_file: Path) -> str:
     """Return the last line of a log, shortened; empty when there is none."""
     try:
         with log_file.open("rb") as log:
@@ -157,7 +157,7 @@ class Event:
     Attributes:
         exit_code: Exit code; negative = killed by this signal; None = running.
         restart_in: Time until the restart; None = no restart.
-        last_log_line: Last line of its log.
+        last_words: Last line of its log.
     """
 
     kind: EventKind
@@ -165,7 +165,7 @@ class Event:
     pid: int
     exit_code: int | None = None
     restart_in: timedelta | None = None
-    last_log_line: str = ""
+    last_words: str = ""
 
 
 def event_line(event: Event) -> Line:
@@ -192,7 +192,7 @@ def _how(event: Event) -> str:
 
 
 def _log_hint(event: Event) -> str:
-    return f": {event.last_log_line}" if event.last_log_line else f": see {event.process.log_file}"
+    return f": {event.last_words}" if event.last_words else f": see {event.process.log_file}"
 
 
 def event_json(event: Event) -> dict[str, object]:
@@ -205,7 +205,7 @@ def event_json(event: Event) -> dict[str, object]:
         "log": str(event.process.log_file),
         "exit_code": event.exit_code,
         "restart_in_s": None if event.restart_in is None else event.restart_in.total_seconds(),
-        "last_log_line": event.last_log_line,
+        "last_words": event.last_words,
     }
 
 
@@ -290,7 +290,7 @@ class Supervisor:
             self._all_listen.set()
 
     def _ended(self, spec: ProcessSpec, process: asyncio.subprocess.Process, backoff: Backoff) -> Event:
-        words = last_log_line(spec.log_file)
+        words = last_words(spec.log_file)
         if process.returncode == EXIT_CONFIG:
             self._unable.add(spec.name)
             return Event(EventKind.MISCONFIGURED, spec, process.pid, process.returncode, backoff.delay, words)

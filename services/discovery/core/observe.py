@@ -60,71 +60,71 @@ def number(text: str | None) -> int | None:
 
 def by_name(rows: Rows) -> dict[str, str]:
     """Return variables by name; semi-synchronous ones without prefix, with `source` and `replica` in their names."""
-    found: dict[str, str] = {}
+    variables: dict[str, str] = {}
     for row in rows:
         name = str(row["Variable_name"]).lower()
         if name.startswith("rpl_semi_sync_"):
             name = name.removeprefix("rpl_semi_sync_").replace("master", "source").replace("slave", "replica")
-        found[name] = str(row["Value"])
-    return found
+        variables[name] = str(row["Value"])
+    return variables
 
 
-def with_variables(semi_sync: SemiSync, found: Mapping[str, str], flavor: Flavor | None) -> SemiSync:
+def with_variables(semi_sync: SemiSync, variables: Mapping[str, str], flavor: Flavor | None) -> SemiSync:
     """Return the semi-synchronous state, updated from variables."""
-    timeout = number(found.get("source_timeout"))
-    count = number(found.get("source_wait_for_replica_count"))
-    if flavor is Flavor.MARIADB and "source_enabled" in found:
+    timeout = number(variables.get("source_timeout"))
+    count = number(variables.get("source_wait_for_replica_count"))
+    if flavor is Flavor.MARIADB and "source_enabled" in variables:
         count = 1  # MariaDB has no such variable: it always waits for one acknowledgement.
     return altered(
         semi_sync,
-        source_enabled=switch(found.get("source_enabled")),
+        source_enabled=switch(variables.get("source_enabled")),
         wait_for_replica_count=count,
         timeout=None if timeout is None else reported_span(timeout / 1000),
-        replica_enabled=switch(found.get("replica_enabled")),
-        wait_point=found.get("source_wait_point", ""),
-        waits_without_replicas=switch(found.get("source_wait_no_replica")),
+        replica_enabled=switch(variables.get("replica_enabled")),
+        wait_point=variables.get("source_wait_point", ""),
+        waits_without_replicas=switch(variables.get("source_wait_no_replica")),
     )
 
 
-def with_status(semi_sync: SemiSync, found: Mapping[str, str] | None, now: datetime) -> SemiSync:
+def with_status(semi_sync: SemiSync, counters: Mapping[str, str] | None, now: datetime) -> SemiSync:
     """Return the semi-synchronous state, updated from status variables.
 
     Args:
-        found: The status variables; None = not read by this probe, so the status becomes unknown instead of outdated.
+        counters: The status variables; None = not read this time, so the status becomes unknown instead of outdated.
     """
     known = semi_sync.source_enabled is not None or semi_sync.replica_enabled is not None
     if not known:
         return semi_sync  # Without the plugin there is no status.
-    status = found or {}
+    status = counters or {}
     return altered(
         semi_sync,
         source_status=switch(status.get("source_status")),
         clients=number(status.get("source_clients")),
         replica_status=switch(status.get("replica_status")),
         unacknowledged_count=number(status.get("source_no_tx")),
-        read_time=now if found is not None else None,
+        read_time=now if counters is not None else None,
     )
 
 
-def server_settings(found: Mapping[str, str], events: Rows = ()) -> ServerSettings:
+def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSettings:
     """Return the settings of a server.
 
     Args:
-        found: Its variables by name.
+        variables: Its variables by name.
         events: The rows of `SELECT_IDLE_EVENTS`.
     """
 
     def first(*names: str) -> str | None:
-        return next((found[name] for name in names if name in found), None)
+        return next((variables[name] for name in names if name in variables), None)
 
     return ServerSettings(
-        binlog_row_image=found.get("binlog_row_image", ""),
+        binlog_row_image=variables.get("binlog_row_image", ""),
         sync_binlog=number(first("sync_binlog")),
         flush_log_at_commit=number(first("innodb_flush_log_at_trx_commit")),
         binlog_expire=_span(first("binlog_expire_logs_seconds"), _span(first("expire_logs_days"), None, _DAY)),
         binlog_encryption=switch(first("binlog_encryption", "encrypt_binlog")),
         binlog_transaction_compression=switch(first("binlog_transaction_compression", "log_bin_compress")),
-        report_host=found.get("report_host", ""),
+        report_host=variables.get("report_host", ""),
         report_port=number(first("report_port")),
         port=number(first("port")),
         replica_net_timeout=_span(first("replica_net_timeout", "slave_net_timeout"), None),
@@ -134,7 +134,7 @@ def server_settings(found: Mapping[str, str], events: Rows = ()) -> ServerSettin
         preserve_commit_order=switch(first("replica_preserve_commit_order", "slave_preserve_commit_order")),
         max_connections=number(first("max_connections")),
         offline_mode=switch(first("offline_mode")),
-        enforce_gtid_consistency=found.get("enforce_gtid_consistency", ""),
+        enforce_gtid_consistency=variables.get("enforce_gtid_consistency", ""),
         idle_events=tuple(
             IdleEvent(str(row["db"]), str(row["name"]), str(row["definer"]), str(row["status"]) != "DISABLED")
             for row in events
@@ -148,7 +148,7 @@ def _span(text: str | None, otherwise: timedelta | None, unit: timedelta = timed
 
 
 def group_state(
-    previous: GroupState | None, server_uuid: str, members: Rows, found: Mapping[str, str] | None
+    previous: GroupState | None, server_uuid: str, members: Rows, variables: Mapping[str, str] | None
 ) -> GroupState | None:
     """Return the replication group of a server, or None.
 
@@ -156,13 +156,13 @@ def group_state(
         previous: The group as known before.
         server_uuid: UUID of the server that was read.
         members: Rows of `SELECT_GROUP_MEMBERS`; columns that a version lacks are absent.
-        found: Its variables by name; None = not read by this probe.
+        variables: Its variables by name; None = not read by this probe.
     """
     name = previous.name if previous is not None else ""
     single = previous.single_primary if previous is not None else None
-    if found is not None:
-        name = found.get("group_replication_group_name", "")
-        single = switch(found.get("group_replication_single_primary_mode"))
+    if variables is not None:
+        name = variables.get("group_replication_group_name", "")
+        single = switch(variables.get("group_replication_single_primary_mode"))
     all_members = tuple(sorted((_member(row) for row in members if row["MEMBER_ID"]), key=lambda member: member.key))
     own = next((member for member in all_members if member.server_uuid == server_uuid), None)
     if not name or own is None:
@@ -204,39 +204,39 @@ _SERVING: Final = ("synced", "donor")
 """Prefixes of the state of a member that applies the transactions of the cluster; a donor may lag temporarily."""
 
 
-def wsrep_state(found: Mapping[str, str]) -> GroupState | None:
+def wsrep_state(status: Mapping[str, str]) -> GroupState | None:
     """Return the Galera cluster of a server as a replication group, or None.
 
     A member that has lost its cluster is in state ERROR but remains a member, because its data belongs to the cluster.
 
     Args:
-        found: Its status variables by name.
+        status: Its status variables by name.
     """
-    name = found.get("wsrep_cluster_state_uuid", "").lower()
+    name = status.get("wsrep_cluster_state_uuid", "").lower()
     if name in ("", _NO_UUID):
         return None
     return GroupState(
         name,
         single_primary=False,
-        state=_state(found),
+        state=_state(status),
         role=GroupMemberRole.PRIMARY,
-        view_id=found.get("wsrep_cluster_conf_id", ""),
-        members=tuple(sorted(_others(found), key=lambda member: member.key)),
+        view_id=status.get("wsrep_cluster_conf_id", ""),
+        members=tuple(sorted(_others(status), key=lambda member: member.key)),
     )
 
 
-def _state(found: Mapping[str, str]) -> GroupMemberState:
-    comment = found.get("wsrep_local_state_comment", "").lower()
-    if found.get("wsrep_cluster_status", "").lower() == "primary" and found.get("wsrep_ready", "").lower() == "on":
+def _state(status: Mapping[str, str]) -> GroupMemberState:
+    comment = status.get("wsrep_local_state_comment", "").lower()
+    if status.get("wsrep_cluster_status", "").lower() == "primary" and status.get("wsrep_ready", "").lower() == "on":
         return GroupMemberState.ONLINE if comment.startswith(_SERVING) else GroupMemberState.RECOVERING
     return GroupMemberState.RECOVERING if comment.startswith("join") else GroupMemberState.ERROR
 
 
-def _others(found: Mapping[str, str]) -> Iterator[GroupMember]:
+def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
     """Yield the other members with a known address; their server UUIDs are not available."""
-    for index, address in enumerate(found.get("wsrep_incoming_addresses", "").split(",")):
+    for index, address in enumerate(status.get("wsrep_incoming_addresses", "").split(",")):
         host, _, port = address.strip().rpartition(":")
-        if str(index) == found.get("wsrep_local_index") or not host or not port.isdecimal():
+        if str(index) == status.get("wsrep_local_index") or not host or not port.isdecimal():
             continue
         key = InstanceKey.reported(host, int(port) or DEFAULT_PORT)
         yield GroupMember(key, state=GroupMemberState.ONLINE, role=GroupMemberRole.PRIMARY)
@@ -408,10 +408,10 @@ def server_uuid(key: InstanceKey, row: Row) -> str:
     """
     if "server_uuid" not in row:
         return mariadb_server_uuid(key, int(row["server_id"]))
-    found = str(row["server_uuid"]).lower()
-    if len(found) > _UUID_LENGTH:
-        raise ValueError(f"{found[:80]!r} is not a server UUID")
-    return found
+    uuid = str(row["server_uuid"]).lower()
+    if len(uuid) > _UUID_LENGTH:
+        raise ValueError(f"{uuid[:80]!r} is not a server UUID")
+    return uuid
 
 
 def _short(value: object) -> str:

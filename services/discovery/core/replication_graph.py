@@ -72,14 +72,14 @@ class Graph:
 
     def _take_neighbours(self, instance: Instance) -> None:
         self._drop_neighbours(instance.key)
-        if found := neighbours(instance):
-            self._neighbours[instance.key] = found
-            for each in found:
-                self._named_by.setdefault(each, set()).add(instance.key)
+        if neighbour_keys := neighbours(instance):
+            self._neighbours[instance.key] = neighbour_keys
+            for neighbour in neighbour_keys:
+                self._named_by.setdefault(neighbour, set()).add(instance.key)
 
     def _drop_neighbours(self, key: InstanceKey) -> None:
-        for each in self._neighbours.pop(key, ()):
-            _discard(self._named_by, each, key)
+        for neighbour in self._neighbours.pop(key, ()):
+            _discard(self._named_by, neighbour, key)
 
     def neighbours(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
         """Return `neighbours` of a known instance from a cache, as a server can report thousands of endpoints."""
@@ -121,7 +121,7 @@ class Graph:
         """Return the endpoints of the instances with a server UUID; empty for an empty UUID."""
         return frozenset(self._by_uuid.get(server_uuid, ()))
 
-    def mates(self, key: InstanceKey) -> frozenset[InstanceKey]:
+    def group_members(self, key: InstanceKey) -> frozenset[InstanceKey]:
         """Return the known members of the replication group of an instance, including itself; empty without a group."""
         instance = self._instances.get(key)
         group = instance.group if instance is not None else None
@@ -141,7 +141,7 @@ class Graph:
 
     def _group_head(self, instance: Instance) -> InstanceKey | None:
         if instance.group is not None and instance.group.is_wsrep:
-            first = min(self.mates(instance.key), key=lambda key: (self._instances[key].server_uuid, key))
+            first = min(self.group_members(instance.key), key=lambda key: (self._instances[key].server_uuid, key))
             return None if first == instance.key else first
         members = instance.group.members if instance.group is not None else ()
         primaries = [member for member in members if _leads(member)]
@@ -194,7 +194,7 @@ class Graph:
         while below:
             source = below.popleft()
             depth = depths.get(source)
-            for child in sorted(self._replicas.get(source, set()) | self.mates(source)):
+            for child in sorted(self._replicas.get(source, set()) | self.group_members(source)):
                 if child not in depths and child != top and self.parent(child) == source:
                     depths[child] = None if depth is None else depth + 1
                     below.append(child)

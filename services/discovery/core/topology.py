@@ -363,10 +363,10 @@ class Topology:
         if (old is None or edges(old) != edges(instance)) and self._is_leaf(old) and self._is_leaf(instance):
             return self._update_leaf(old, instance, now, reading)
         if old is None or edges(old) != edges(instance):
-            moved = {*self._graph.tree(key).depths, *self._graph.mates(key)}
+            moved = {*self._graph.tree(key).depths, *self._graph.group_members(key)}
             moved |= self._graph.known_under(old.server_uuid) if old is not None else set()
             self._graph.put(instance)
-            moved |= {key, *self._graph.tree(key).depths, *self._graph.replicas(key), *self._graph.mates(key)}
+            moved |= {key, *self._graph.tree(key).depths, *self._graph.replicas(key), *self._graph.group_members(key)}
             moved |= self._graph.known_under(instance.server_uuid)
             self.instances.setdefault(key, Instance(key))
         else:

@@ -99,7 +99,7 @@ class Session:
         self._writes = ReadOnlyWrites()
         self._gaps: dict[str, ReadingGap] = {}
         self._too_long: dict[str, ReadingGap] = {}  # Until the next full probe, over any connection.
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
         self._aborted = False
         self._waits = True
         self._in_one_trip = False
@@ -231,7 +231,7 @@ class Session:
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         if _size_without_sets(rows, seen) > _MAX_BYTES // 4:
             _check_size(seen)
-        self._rows |= {name: found for name, found in rows.items() if name in _KEPT}
+        self._rows |= {name: result for name, result in rows.items() if name in _KEPT}
         self._last = seen
         return seen
 
@@ -252,7 +252,7 @@ class Session:
                 given |= {name: rows.get(name, self._rows.get(name)) for name in _ABOUT_REPLICAS}
         static, dynamic = rows.get("static"), rows["dynamic"]
         given |= {"static": None, "dynamic": None}
-        named = {name: found for name, found in given.items() if name not in ("static", "dynamic")}
+        named = {name: result for name, result in given.items() if name not in ("static", "dynamic")}
         probe_rows = observe.ProbeRows(dynamic[0], static=None if static is None else static[0], **named)
         signs = None if dialect.names_transactions else self._signs
         return observe.observe(self._last, dialect.flavor, probe_rows, self._clock.utc_now(), signs)
@@ -267,7 +267,7 @@ class Session:
                 before = [self._rows.get(name) for name in left]
                 results = connection.read_each(self._columns, *left.values(), before=before, wait=self._waits)
             except (PrivilegeMissing, StatementFailed) as error:
-                results = [found for found in error.completed if isinstance(found, LazyRows)]
+                results = [result for result in error.completed if isinstance(result, LazyRows)]
                 refused = names[len(results)]
                 if isinstance(error, ResultTooLong) and refused not in MANDATORY:
                     self._too_long[refused] = ReadingGap(refused, 0, error.problem)
@@ -298,8 +298,8 @@ class Session:
         assert self._dialect is not None
         user, mariadb = self._settings.user, self._dialect.mariadb
         self._gaps[name] = gap(name, error.number, error.problem, user, mariadb=mariadb)
-        if name not in self._told:
-            self._told.add(name)
+        if name not in self._logged:
+            self._logged.add(name)
             fields = {"instance": str(self.key), "what": name, "number": error.number, "error": error.problem[:1024]}
             log.warning("discovery.statement_rejected", extra=fields)
 
@@ -341,7 +341,7 @@ def _check_size(seen: Instance) -> None:
     Raises:
         ValueError: The instance does not fit, or is too large.
     """
-    sets = (seen.executed_gtid_set, seen.purged_gtid_set, *(each.received_gtid_set for each in seen.channels))
+    sets = (seen.executed_gtid_set, seen.purged_gtid_set, *(channel.received_gtid_set for channel in seen.channels))
     size = len(instance_to_bytes(seen)) - sum(map(len, sets))
     if size > _MAX_BYTES:
         raise ValueError(f"{size} bytes without the GTID sets exceed the limit of {_MAX_BYTES}")
@@ -350,6 +350,6 @@ def _check_size(seen: Instance) -> None:
 def _size_without_sets(rows: Mapping[str, LazyRows], seen: Instance) -> int:
     """Return about how many bytes a server has sent about itself, except for GTID sets, which each channel repeats."""
     sets = len(seen.executed_gtid_set) * (1 + len(seen.channels)) + sum(
-        len(each.received_gtid_set) for each in seen.channels
+        len(channel.received_gtid_set) for channel in seen.channels
     )
-    return sum(len(found.raw) for found in rows.values()) - sets
+    return sum(len(row.raw) for row in rows.values()) - sets

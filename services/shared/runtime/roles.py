@@ -124,7 +124,7 @@ class Grant:
         """Return the grant in `operator` or `operator@shop*`, or raise `ValueError`."""
         name, limited, clusters = text.partition("@")
         if name.upper() not in Role.__members__:
-            raise ValueError(f"{name!r} is not a role: {', '.join(each.word for each in Role)}")
+            raise ValueError(f"{name!r} is not a role: {', '.join(role.word for role in Role)}")
         if limited and (Role[name.upper()] is not Role.OPERATOR or not clusters):
             raise ValueError(f"{text!r}: only operators are limited to clusters, such as operator@shop*")
         return cls(Role[name.upper()], clusters)
@@ -190,7 +190,7 @@ class Roles:
         if not isinstance(tokens, dict):
             raise ValueError(f"{_TOKENS}: is not an object with tokens by name")
         for name, names in content.items():
-            if not isinstance(names, list) or not all(isinstance(each, str) for each in names):
+            if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
                 raise ValueError(f"{name}: is not a list of names")
         return cls(
             {Grant.parse(name): tuple(names) for name, names in content.items()},
@@ -206,7 +206,9 @@ class Roles:
 
     def granting(self, name: str, grant: Grant | None) -> Roles:
         """Return these roles, with exactly one grant for a name; None and `viewer` need no entry."""
-        held = {each: tuple(one for one in names if typed(one) != typed(name)) for each, names in self.grants.items()}
+        held = {
+            granted: tuple(one for one in names if typed(one) != typed(name)) for granted, names in self.grants.items()
+        }
         if grant is not None and grant.role is not Role.VIEWER:
             held[grant] = tuple(sorted((*held.get(grant, ()), name)))
         return Roles(held, self.tokens)

@@ -43,7 +43,7 @@ class Downtime:
     end_time: datetime
 
     @property
-    def by_people(self) -> bool:
+    def by_operator(self) -> bool:
         """Whether an operator set it; a downtime that a failover set still needs an operator's attention."""
         return self.reason != LOST_IN_RECOVERY
 
@@ -213,7 +213,9 @@ class Instance(Value, frozen=True):
 
 def in_one_galera_cluster(instances: Collection[Instance]) -> bool:
     """Return whether all instances belong to one Galera cluster, whose members all accept writes; False for none."""
-    names = {each.group.name if each.group is not None and each.group.is_wsrep else "" for each in instances}
+    names = {
+        instance.group.name if instance.group is not None and instance.group.is_wsrep else "" for instance in instances
+    }
     return len(names) == 1 and "" not in names
 
 
@@ -231,7 +233,8 @@ def cluster_of_member(name: str, instances: Mapping[InstanceKey, Instance]) -> s
     if key is None:
         return ""
     known = instances.get(key) or next(
-        (each for each in instances.values() if key in each.other_endpoints or key in each.sources), None
+        (instance for instance in instances.values() if key in instance.other_endpoints or key in instance.sources),
+        None,
     )
     return known.cluster_id if known is not None else ""
 

@@ -86,7 +86,7 @@ async def test_crash_is_told_with_the_last_line_of_the_log(tmp_path: Path) -> No
     async with supervised(spec(tmp_path, "import sys; sys.exit('store is broken')")) as (_, events, _task):
         await eventually(lambda: len(events) >= 2, within=10, message=lambda: events)
 
-    assert events[0].last_log_line == "store is broken"
+    assert events[0].last_words == "store is broken"
     assert events[0].exit_code == 1
     first, second = events[0].restart_in, events[1].restart_in
     assert first is not None
@@ -102,7 +102,7 @@ async def test_process_that_cannot_start_is_tried_again_and_leaves_the_others_al
         broken = ("node2 analysis", EventKind.MISCONFIGURED, f"Is a directory: {tmp_path}")
 
         def told() -> list[tuple[str, EventKind, str]]:
-            return [(event.process.name, event.kind, event.last_log_line) for event in events]
+            return [(event.process.name, event.kind, event.last_words) for event in events]
 
         await eventually(lambda: told().count(refused) > 1 and told().count(broken) > 1, within=10, message=told)
         await eventually(lambda: ("node1 analysis", EventKind.LISTENING, "") in told(), within=10, message=told)

@@ -192,7 +192,7 @@ class Machine:
             # A working leader only writes commands of the active version. Every member ignores others alike.
             command = None
         begun = self._begin(index, term, now_ms)
-        changes, result = self._carry_out(index, term, now_ms, command)
+        changes, result = self._execute(index, term, now_ms, command)
         if begun:
             changes = (*begun, *changes)
         digest = _chain(self.mark.digest, index, canonical(changes))
@@ -221,7 +221,7 @@ class Machine:
         self.mark = Mark(index, term, now_ms, _chain(self.mark.digest, index, content), configuration, index)
         return EntryResult(changes, configuration)
 
-    def _carry_out(
+    def _execute(
         self, index: int, term: int, now_ms: int, command: Command | None
     ) -> tuple[tuple[Change, ...], Result]:
         match command:  # Steps first, because most entries record steps.

@@ -191,13 +191,13 @@ class Subject:
     @property
     def replicas(self) -> Sequence[Instance]:
         """Its replicas that could be read, by endpoint."""
-        readings = (each.instance for each in self.cluster.servers)
-        return [each for each in readings if self.server.key in each.sources]
+        readings = (server.instance for server in self.cluster.servers)
+        return [instance for instance in readings if self.server.key in instance.sources]
 
     @property
     def primary(self) -> PreflightReading | None:
         """The reading of the primary, or None."""
-        return next((each for each in self.cluster.servers if each.key == self.cluster.primary), None)
+        return next((server for server in self.cluster.servers if server.key == self.cluster.primary), None)
 
     def variable(self, *names: str) -> tuple[str, str] | None:
         """Return the name and value of the first of these variables that the server has; None = none, or not read."""

@@ -203,10 +203,10 @@ class Wanted:
             return None
         if subject.server.variables is None:
             return subject.unread(VARIABLES)
-        found = subject.variable(*self.names)
-        if found is None or self.fine(found[1]):
+        variable = subject.variable(*self.names)
+        if variable is None or self.fine(variable[1]):
             return None
-        name, value = found
+        name, value = variable
         statements, remedy = set_variable(subject.dialect, name, self.value, self.how)
         if self.stopped and statements:
             statements = with_stopped_appliers(subject, *statements)

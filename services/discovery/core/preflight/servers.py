@@ -54,13 +54,13 @@ def _no_primary(subject: Subject) -> Verdict:
 
 def _same_as(value_of: Callable[[Instance], object], subject: Subject) -> list[str]:
     own = value_of(subject.instance)
-    others = (each.instance for each in subject.cluster.servers if each is not subject.server)
-    return [str(each.key) for each in others if value_of(each) == own]
+    others = (server.instance for server in subject.cluster.servers if server is not subject.server)
+    return [str(other.key) for other in others if value_of(other) == own]
 
 
 def _server_id(subject: Subject) -> Verdict:
     number = subject.instance.server_id
-    same = _same_as(lambda each: each.server_id, subject)
+    same = _same_as(lambda instance: instance.server_id, subject)
     if not number:
         return Fault("server_id = 0", *_other_id(subject))
     # Change neither the primary nor all servers with the same id.
@@ -70,18 +70,22 @@ def _server_id(subject: Subject) -> Verdict:
 
 
 def _other_id(subject: Subject) -> tuple[tuple[str, ...], str]:
-    ids = [each.instance.server_id for each in subject.cluster.servers]
-    place = [each.key for each in subject.cluster.servers].index(subject.server.key)
+    ids = [server.instance.server_id for server in subject.cluster.servers]
+    place = [server.key for server in subject.cluster.servers].index(subject.server.key)
     statements, remedy = set_variable(subject.dialect, "server_id", str(max(ids) + 1 + place))
     dialect, channels = subject.dialect, subject.instance.channels
-    again = [str(each(channel.name)) for channel in channels for each in (dialect.stop_replica, dialect.start_replica)]
+    again = [
+        str(statement(channel.name))
+        for channel in channels
+        for statement in (dialect.stop_replica, dialect.start_replica)
+    ]
     return (*statements, *again), remedy
 
 
 def _server_uuid(subject: Subject) -> Verdict:
     if not subject.instance.server_uuid:
         return Undecided("its server UUID was not read")
-    same = _same_as(lambda each: each.server_uuid, subject)
+    same = _same_as(lambda instance: instance.server_uuid, subject)
     if not same:
         return None
     return Fault(
@@ -118,9 +122,9 @@ def _read_only_at_start(subject: Subject) -> Verdict:
     if starts:
         return None
     names = ("read_only",) if subject.dialect.mariadb else ("read_only", "super_read_only")
-    told = [set_variable(subject.dialect, name, "ON", Setting.RESTART) for name in names]
-    statements = tuple(text for texts, _ in told for text in texts)
-    return Fault("it starts with read_only = OFF", statements, "" if statements else told[0][1])
+    remedies = [set_variable(subject.dialect, name, "ON", Setting.RESTART) for name in names]
+    statements = tuple(text for texts, _ in remedies for text in texts)
+    return Fault("it starts with read_only = OFF", statements, "" if statements else remedies[0][1])
 
 
 def _starts_read_only(subject: Subject) -> bool | None:
@@ -139,11 +143,11 @@ def _versions(subject: Subject) -> Verdict:
     own = subject.instance.version_numbers
     if not own:
         return Undecided(f"its version {subject.instance.version!r} cannot be parsed")
-    others = [each.instance for each in subject.cluster.servers if each is not subject.server]
-    older = [each for each in others if () < each.version_numbers < own and each.flavor is subject.instance.flavor]
+    others = [server.instance for server in subject.cluster.servers if server is not subject.server]
+    older = [other for other in others if () < other.version_numbers < own and other.flavor is subject.instance.flavor]
     if not older:
         return None
-    names = ", ".join(f"{each.key} ({each.version})" for each in older)
+    names = ", ".join(f"{other.key} ({other.version})" for other in older)
     return Fault(
         f"it runs {subject.instance.version}, newer than {names}",
         remedy="upgrade the older servers; until then, set the promotion rule must_not",
@@ -171,11 +175,11 @@ def _fit_replica(subject: Subject) -> Verdict:
     if not subject.is_primary or subject.instance.group is not None:
         return None
     replicas = subject.replicas
-    if any(not unfit_because(each) for each in replicas):
+    if any(not unfit_because(replica) for replica in replicas):
         return None
     if not replicas:
         return Fault("no server that could be read replicates from it", remedy="add a replica")
-    words = "; ".join(f"{each.key}: {', '.join(unfit_because(each))}" for each in replicas)
+    words = "; ".join(f"{replica.key}: {', '.join(unfit_because(replica))}" for replica in replicas)
     return Fault(f"no replica may be promoted: {words}", remedy="repair or add a replica")
 
 
@@ -259,7 +263,7 @@ def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[T
 
 def _tag_grant(subject: Subject) -> Verdict:
     """Since MySQL 8.3, the injection of transactions with tagged GTIDs requires its own privilege."""
-    if not any(_TAG.search(each.instance.executed_gtid_set) for each in subject.cluster.servers):
+    if not any(_TAG.search(server.instance.executed_gtid_set) for server in subject.cluster.servers):
         return None
     return _grants(_of_recoveries, [Task.INJECT_TAGGED])(subject)
 
@@ -288,8 +292,8 @@ def _replication_accounts(subject: Subject) -> Verdict:
     """The server that is promoted must accept the replication accounts of all other servers."""
     users = {
         channel.settings.user
-        for each in subject.cluster.servers
-        for channel in each.instance.channels
+        for server in subject.cluster.servers
+        for channel in server.instance.channels
         if channel.settings is not None and channel.settings.user
     }
     if not users:
