@@ -171,7 +171,7 @@ class ApplierResult(StepResult):
         gtid_set: What the replica has executed; None = not known.
         source_gtid_set: CATCH_UP from a blocked primary: its final executed set; None = it did not respond.
         landmark: Without GTID: the position of the replica; None: not known, or it was already writable.
-        stuck: It has not applied its relay log, and waiting longer would not help.
+        stuck: It has not applied its relay log, and its applier does not execute.
     """
 
     gtid_set: str | None = None

@@ -1,4 +1,4 @@
-"""Handles the applier of a replica: its exact progress, half-received transactions, and obstacles. Runs in a thread.
+"""Handles the applier of a replica: its exact progress, and half-received transactions. Runs in a thread.
 
 - MySQL updates the progress of parallel appliers only every 0.3 s (`replica_checkpoint_period`). Stopping an applier
   updates it immediately, so an idle one is stopped if its progress is needed now.
@@ -8,14 +8,11 @@
   determined first, because replicas are compared by position. An applier that was restarted and finds only the half
   transaction has nothing else to apply. Then the relay log is discarded, and the replica's position is the start of
   that transaction.
-- `read_only = OFF` is not enough for writes. A server may reject all applications (`offline_mode`), allow no writing
-  transactions (`transaction_read_only`), or use data files that are read-only (`innodb_read_only`). A backup may also
-  hold the global read lock while it copies: then every commit waits, and so does the applier.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -26,13 +23,10 @@ from services.recovery.core.commands import ApplierCommand, ApplierResult, StepR
 from services.recovery.core.model.recovery import Landmark
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
-    AllowWriteTransactions,
     ChangeSource,
-    KillSessions,
-    Operation,
-    SetOfflineMode,
 )
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from
+from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.queries import changes_data, end_of_log, read_server
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import (
@@ -40,15 +34,13 @@ from services.recovery.execute.steps import (
     ApplierWatch,
     StepFailed,
     Work,
-    application_sessions,
     describe,
     drain,
-    end_application_sessions,
     while_writes_wait,
 )
 from services.recovery.execute.waiting import pauses, polls
 from services.shared.mysql.dialect import literal
-from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
+from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -202,100 +194,9 @@ def _has_read_all(work: AnyWork, channel: str) -> bool:
     return bool(serially["serially"]) and state.startswith(_HAS_READ_ALL)
 
 
-_LOCK_HOLDERS: Final = (
-    "SELECT DISTINCT threads.PROCESSLIST_ID AS id FROM performance_schema.metadata_locks AS locks"
-    " JOIN performance_schema.threads AS threads ON threads.THREAD_ID = locks.OWNER_THREAD_ID"
-    " WHERE locks.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') AND locks.LOCK_TYPE = 'SHARED' AND locks.LOCK_STATUS = 'GRANTED'"
-    " AND threads.PROCESSLIST_ID <> CONNECTION_ID()"
-)
-_WRITE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR FLUSH QUERY CACHE"
-"""MariaDB does not show who holds the lock. This statement changes nothing and fails while the lock is held."""
-_MAY_LOCK: Final = (
-    "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"
-    " WHERE PRIVILEGE_TYPE IN ('RELOAD', 'SUPER')"
-)
-"""Both `FLUSH TABLES WITH READ LOCK` and `BACKUP STAGE` need RELOAD: backup accounts have it, applications do not."""
-_LOCKED: Final = 1205
-
-
-class StillReadOnly(StepFailed):
-    """A server has certainly accepted no write."""
-
-
-def admit_writes(work: AnyWork, then: Iterable[Operation] = ()) -> None:
-    """Remove what prevents applications from writing; `then`: the operations that the caller sends afterwards."""
-    dialect = work.session.dialect
-    read_only = dialect.transaction_read_only_variable
-    names = ["read_only", read_only, "innodb_read_only", *(() if dialect.mariadb else ("offline_mode",))]
-    row = work.session.query(f"SELECT {', '.join(f'@@GLOBAL.{name} AS {name}' for name in names)}")[0][0]
-    on = [name for name in names if str(row[name]) not in ("0", "OFF")]
-    fixed = [name for name in on if name in ("read_only", "innodb_read_only")]
-    if fixed:
-        raise StillReadOnly(f"it is still read-only: {fixed[0]} is on", then)
-    if read_only in on:
-        work.send_all((AllowWriteTransactions(), KillSessions()), then)  # Existing sessions keep the old value.
-    if "offline_mode" in on:
-        work.send_all((SetOfflineMode(False),), then)
-    release_read_lock(work)
-
-
-def release_read_lock(work: AnyWork) -> str:
-    """Kill the sessions that block all commits: a backup can be repeated. Return why one still does, if any."""
-    if not work.session.dialect.mariadb:
-        return _release_on_mysql(work)
-    if application_sessions(work) and not work.instance.semi_sync.source_enabled:  # Otherwise it waits for replicas.
-        _release_on_mariadb(work)
-    return ""
-
-
-def _release_on_mysql(work: AnyWork) -> str:
-    """Kill the holders of the lock, and wait a moment for an administrator's session that may not be killed."""
-    holders: Sequence[Row] = ()
-    for _ in polls(work.limits.freeze):
-        try:
-            holders = work.session.query(_LOCK_HOLDERS)[0]
-        except (PrivilegeMissing, StatementFailed):  # MySQL 5.7 may not have this table.
-            return ""
-        killed = [work.session.kill(int(row["id"]), work.guard) for row in holders]
-        if all(killed):
-            return ""
-    held = f"session {holders[0]['id']} holds the global read lock, and no transaction can commit"
-    return f"{held}: primacy's account needs SYSTEM_USER to end it"
-
-
-def _release_on_mariadb(work: AnyWork) -> None:
-    """Kill the sessions that may hold the lock once it was held longer than a backup needs, backup accounts first.
-
-    `mariadb-backup` blocks commits only for a moment, and `mariadb-dump` releases the lock when its transaction has
-    begun.
-    """
-    if _ends_lock(work):
-        return
-    accounts = {str(row["account"]).split("'")[1] for row in work.session.query(_MAY_LOCK)[0]}
-    for row in application_sessions(work):
-        if row["user"] in accounts:
-            work.session.kill(int(row["id"]), work.guard)
-    if not _ends_lock(work):  # A killed session releases its lock a moment later.
-        end_application_sessions(work)
-
-
-def _ends_lock(work: AnyWork) -> bool:
-    """Wait until sessions can commit; return False if they still cannot at the time limit."""
-    return any(not _is_locked(work) for _ in polls(work.limits.freeze))
-
-
-def _is_locked(work: AnyWork) -> bool:
-    try:
-        work.session.change(_WRITE, work.guard, work.limits.statement)
-    except StatementFailed as error:
-        return error.number == _LOCKED
-    return False
-
-
 def drain_as_it_reads(work: Work[ApplierCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, by GTID or by position."""
-    # MariaDB reports it only with a logged statement, which would move its position beyond the received changes.
-    if not work.session.dialect.mariadb and not applied_all(work.instance, work.command.source):
+    if not applied_all(work.instance, work.command.source):
         release_read_lock(work)  # A backup that holds the read lock also keeps the applier from committing.
     return _drain(work) if by_position(work.instance, work.command.source) else drain(work)
 
@@ -306,10 +207,10 @@ def _drain(work: Work[ApplierCommand]) -> StepResult:
     if applied_all(state, source):
         return _at_landmark(work, "its relay log had already been applied", landmark_of(work, state))
     work.send_all(work.command.step.operations)
-    state, problem = await_place(work, lambda each: bool(applied_all(each, source)), exact=True)
+    watch = ApplierWatch(work)
+    state, problem = await_place(work, lambda replica: bool(applied_all(replica, source)), watch, exact=True)
     if problem:
-        error, left = f"{problem}; not all changes are applied", work.command.step.statements
-        return ApplierResult(work.number, StepState.FAILED, error=error, remaining=left, stuck=True)
+        return watch.failed(f"{problem}; not all changes are applied")
     return _at_landmark(work, "applied its relay log", landmark_of(work, state))
 
 
@@ -318,13 +219,17 @@ def _at_landmark(work: AnyWork, outcome: str, landmark: Landmark | None) -> Step
 
 
 def await_place(
-    work: Work[ApplierCommand], is_there: Callable[[Instance], bool], *, exact: bool = False
+    work: Work[ApplierCommand],
+    is_there: Callable[[Instance], bool],
+    watch: ApplierWatch | None = None,
+    *,
+    exact: bool = False,
 ) -> tuple[Instance, str]:
     """Wait until a replica without GTID reaches its goal; return its state, and why it did not.
 
     With `exact` its applier may be stopped for this: see `checkpoint`.
     """
-    source, watch, rest = work.command.source, ApplierWatch(work), pauses()
+    source, watch, rest = work.command.source, watch or ApplierWatch(work), pauses()
     while True:
         work.guard.wait_on()
         state = without_partial_transaction(work, work.read(), source)

@@ -31,13 +31,14 @@ from services.recovery.core.commands import (
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.operations import sql_of
 from services.recovery.core.plan.positions import by_position
 from services.recovery.core.plan.situation import unreadable
 from services.recovery.execute import switchover
 from services.recovery.execute.applier import drain_as_it_reads
 from services.recovery.execute.change import change, read_details
+from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.queries import is_as_started, read_semi_sync, read_server, read_settings
 from services.recovery.execute.rejoin import attach, clone
 from services.recovery.execute.replicas import freeze, send_all
@@ -89,6 +90,8 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
 }
 _ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2}
 _DEFAULT_ATTEMPTS: Final = 3
+_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN)
+"""Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
 _ONE_ATTEMPT: Final = (StepKind.FENCE, StepKind.FREEZE)
 """Steps that all others wait for: after one timeout the recovery continues without that server."""
 _PATIENCE: Final = timedelta(seconds=15)
@@ -314,6 +317,10 @@ class MysqlExecutor:
             else what_differs(state, command)
             for state in states
         ]
+        if command.instance is not None and not differences[0] and command.recovery.kind not in _ABOUT_ANOTHER_SERVER:
+            check = partial(why_no_commits, within=self._settings.limits.connect_wait)
+            if problem := await self._ask(command.instance, check, otherwise="it does not respond"):
+                differences.append(f"applications cannot commit on {command.instance.key}: {problem}")
         former = command.former
         extra = "" if former is None else await self._extra(former, states[0])
         if former is not None and extra:

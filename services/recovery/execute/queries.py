@@ -188,6 +188,33 @@ def _number(words: Mapping[str, str], name: str) -> int | None:
     return int(words[name]) if name in words else None
 
 
+_MYSQL_APPLIERS: Final = (
+    "SELECT PROCESSLIST_ID AS id, PROCESSLIST_STATE AS state FROM performance_schema.threads"
+    " WHERE NAME REGEXP '^thread/sql/(replica|slave)_(sql|worker)$'"
+)
+_MARIADB_APPLIERS: Final = (
+    "SELECT ID AS id, STATE AS state FROM information_schema.processlist WHERE COMMAND IN ('Slave_SQL', 'Slave_worker')"
+)
+_ROW_LOCK_WAITS: Final = (
+    "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
+)
+_NOT_EXECUTING: Final = re.compile(r"waiting|relay log", re.IGNORECASE)
+"""Thread states of an applier that waits for a lock, for disk space or for events. That of a row lock is not shown."""
+
+
+def applier_activity(session: FencedSession) -> str:
+    """Return the state of an applier thread that executes, such as `altering table`; empty if none is known to."""
+    try:
+        appliers, waits = session.query(
+            _MARIADB_APPLIERS if session.dialect.mariadb else _MYSQL_APPLIERS, _ROW_LOCK_WAITS
+        )
+    except (PrivilegeMissing, StatementFailed):
+        return ""
+    blocked = {row["id"] for row in waits}
+    states = (str(row["state"]) for row in appliers if row["state"] and row["id"] not in blocked)
+    return next((state for state in states if not _NOT_EXECUTING.search(state)), "")
+
+
 _BINDS_ALL: Final = f"SELECT @@GLOBAL.tx_read_only OR @@GLOBAL.read_only = {literal(BINDS_ADMINISTRATORS)} AS all_bound"
 _ACCOUNTS: Final = (
     "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges WHERE PRIVILEGE_TYPE = {privilege}"

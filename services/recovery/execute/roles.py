@@ -12,7 +12,8 @@ from services.recovery.core.commands import PromoteResult, StepResult
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.operations import EnableEvent, Operations, SetReadOnly, SetSemiSync, apply_all
 from services.recovery.core.plan.positions import channel_from, kept, salvage
-from services.recovery.execute.applier import StillReadOnly, admit_writes, end_waiting_appliers, release_read_lock
+from services.recovery.execute.applier import end_waiting_appliers
+from services.recovery.execute.commits import StillReadOnly, admit_writes, release_read_lock
 from services.recovery.execute.queries import is_as_started, read_semi_sync
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.recovery.execute.waiting import polls
@@ -90,7 +91,7 @@ def promote(work: AnyWork) -> StepResult:
         work.send_all(switches, (*writable, *rest))
         if not in_pair and not work.session.dialect.mariadb:
             end_waiting_appliers(work)  # Everything that was completely received is applied by now.
-        if not work.session.dialect.mariadb and (locked := release_read_lock(work)):
+        if locked := release_read_lock(work):
             raise StillReadOnly(f"it is still read-only: {locked}", (*writable, *rest))
         work.session.unpromoted = False
         work.send_all(writable, rest)

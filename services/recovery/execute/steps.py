@@ -32,9 +32,10 @@ from services.recovery.core.operations import (
     Threads,
     sql_of,
 )
-from services.recovery.core.plan.positions import applied_all, channel_from, executed, missing, received
+from services.recovery.core.plan.positions import applied_all, channel_from, executed, missing, received, unapplied
 from services.recovery.execute.queries import (
     Credentials,
+    applier_activity,
     read_server,
     with_account,
 )
@@ -43,7 +44,7 @@ from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.waiting import ProgressDeadline, polls
 from services.shared.mysql.dialect import Statement
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
-from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, is_abbreviated, parse_gtid_set
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, is_abbreviated, parse_gtid_set
 from services.shared.mysql.read_only import ADMIT
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -255,7 +256,7 @@ def drain(work: Work[ApplierCommand]) -> StepResult:
     if target is None:
         return work.failed(f"its target, {work.command.target!r}, is not a GTID set of its flavor")
     if missing(target, has):
-        return _stuck(work, f"it no longer has {missing(target, has)}, which it had received")
+        return ApplierWatch(work).failed(f"it no longer has {missing(target, has)}, which it had received")
     if not missing(target, applied):
         return work.done("its relay log had already been applied")
     work.send_all(work.command.step.operations)
@@ -307,15 +308,11 @@ def _await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet,
         if problem:
             applied = executed(state)
             left_over = missing(target, applied) if applied is not None else target
-            return _stuck(work, f"{problem}; still to apply: {left_over}", work.command.step.operations)
+            return watch.failed(f"{problem}; still to apply: {left_over}")
 
 
 def _applied(work: AnyWork, outcome: str, state: Instance) -> StepResult:
     return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
-
-
-def _stuck(work: AnyWork, error: str, remaining: Sequence[Operation] = ()) -> StepResult:
-    return ApplierResult(work.number, StepState.FAILED, error=error, remaining=work.sql(*remaining), stuck=True)
 
 
 class ApplierWatch:
@@ -323,6 +320,8 @@ class ApplierWatch:
 
     def __init__(self, work: Work[ApplierCommand]) -> None:
         self._work = work
+        self._began_s = time.monotonic()
+        self._executes = False
         command = work.command
         longest_s = math.inf if command.longest is None else command.longest.total_seconds()
         self._deadline = ProgressDeadline(
@@ -333,6 +332,13 @@ class ApplierWatch:
     def left(self) -> timedelta:
         return timedelta(seconds=max(self._deadline.left_s(time.monotonic()), 0.001))
 
+    def failed(self, error: str) -> ApplierResult:
+        """Return the result of a wait that has ended early; the applier is stuck unless it was still executing."""
+        step = self._work.command.step
+        return ApplierResult(
+            step.number, StepState.FAILED, error=error, remaining=step.statements, stuck=not self._executes
+        )
+
     def why_stop(self, state: Instance, source: InstanceKey, position: Hashable) -> str:
         """Return why waiting longer is useless; empty while it is not.
 
@@ -341,13 +347,19 @@ class ApplierWatch:
 
         Args:
             position: Changes with each applied transaction. A large one may take longer than the timeout, so the rows
-                that were written count, too.
+                that were written count, too, and so does a statement that is being executed, such as `ALTER TABLE`.
         """
         work, step, now_s = self._work, self._work.command.step, time.monotonic()
         if work.command.lasting:
             counted = work.session.query(work.session.dialect.show_rows_written)[0]
             position = position, tuple(str(row["Value"]) for row in counted)
-        self._deadline.note(position, now_s)
+        activity = applier_activity(work.session)
+        self._executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(
+            state, source
+        )
+        doing = f"executes ({activity or 'applying changes'})" if self._executes else "does not execute"
+        backlog = abbreviated(str(unapplied(state, source) or "an unknown amount"))
+        work.session.progress = f"after {now_s - self._began_s:.0f} s its applier {doing}; still to apply: {backlog}"
         feeds = step.kind is StepKind.CATCH_UP and step.source != work.command.source
         if (feeds or step.kind is StepKind.DRAIN) and self._deadline.stalls(now_s):
             end_application_sessions(work)

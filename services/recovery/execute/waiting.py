@@ -66,13 +66,19 @@ class ProgressDeadline:
         self._moved_s = now_s
         self._has_stalled = False
 
-    def note(self, reached: Hashable, now_s: float) -> None:
-        """Record the progress of the applier: a value that changes whenever a change was applied."""
-        if self._lasting and reached != self._reached:
-            self._ends_s = now_s + self._timeout_s
-        if reached != self._reached:
-            self._moved_s = now_s
-        self._reached = reached
+    def note(self, reached: Hashable, now_s: float, *, busy: bool = False) -> bool:
+        """Record an observation of the applier; return whether it makes progress.
+
+        Args:
+            reached: A value that changes whenever a change was applied.
+            busy: It executes a statement.
+        """
+        advances = busy or reached != self._reached
+        if advances:
+            self._reached, self._moved_s, self._has_stalled = reached, now_s, False
+            if self._lasting:
+                self._ends_s = now_s + self._timeout_s
+        return advances
 
     def stalls(self, now_s: float) -> bool:
         """Return whether the applier has stalled; True only once per stall."""

@@ -24,8 +24,8 @@ Mend = Callable[[], Awaitable[object]]
 PATIENCE = timedelta(seconds=3)
 
 
-async def fail_over(node_state: LabWorld) -> Recovery:
-    run = node_state.run(RecoveryMachine(new_recovery(node_state.fail(), 7), PATIENCE), FakeLease(7))
+async def fail_over(node_state: LabWorld, patience: timedelta = PATIENCE) -> Recovery:
+    run = node_state.run(RecoveryMachine(new_recovery(node_state.fail(), 7), patience), FakeLease(7))
     return (await run.finish(await run.register(timedelta()))).recovery
 
 
@@ -140,6 +140,36 @@ async def test_replica_that_gets_on_within_a_large_transaction_is_waited_for(fla
             assert await rows(r1) == []
         finally:
             node_state.executor.stop()
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
+)
+async def test_applier_that_builds_an_index_is_waited_for_with_visible_progress(flavor: Flavor) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1", flavor=flavor)
+        p, r1 = fleet
+        costly = "digest CHAR(128) AS (SHA2(REPEAT('x', size), 512))"
+        await p.execute(f"CREATE TABLE app.slow (id INT PRIMARY KEY, size INT, {costly})")
+        await fleet.caught_up()
+        # Only the replica has rows, so only there does the index take seconds.
+        values = ", ".join(f"({number}, 2000000)" for number in range(400))
+        fill = f"INSERT INTO app.slow (id, size) VALUES {values}"
+        await r1.execute(
+            "SET GLOBAL read_only = 0", "SET sql_log_bin = 0", fill, "SET GLOBAL read_only = 1", timeout_s=60
+        )
+        world, patience = await LabWorld.of(fleet), timedelta(milliseconds=600)
+        try:
+            await p.execute("ALTER TABLE app.slow ADD INDEX (digest)")
+            await insert(p, 1)
+            await eventually(lambda: has_received_all(r1, p), within=10)
+            p.kill()
+            failover = asyncio.create_task(fail_over(world, patience))
+            await eventually(lambda: "executes (altering table)" in world.executor.progress(key_of(r1)), within=20)
+            finished = await failover
+            assert (finished.state, await rows(r1)) == (RecoveryState.SUCCEEDED, [1]), finished.error
+        finally:
+            world.executor.stop()
 
 
 async def let_go(holders: Sequence[Callable[[], None]]) -> None:

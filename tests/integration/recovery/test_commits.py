@@ -1,0 +1,152 @@
+"""A fence acknowledges no commit, and a promotion succeeds only if applications can commit; on real servers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+
+import pytest
+
+from services.recovery.core.announcements import key_of
+from services.recovery.core.commands import Command, FenceCommand, StepResult, VerifyCommand
+from services.recovery.core.model.recovery import Terms
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.operations import Operation, SetSemiSync, dialect_of, sql_of
+from services.recovery.core.plan.steps import block_step, fence_step, lock_out_step
+from services.recovery.core.policy import DEFAULT_POLICY
+from services.shared.registry.policy import LossRule
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance, PromotionRule
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab, LabInstance
+from tests.support.outcome import is_writable
+from tests.support.recovery.fakes import FakeLease
+from tests.support.recovery.lab_world import LabWorld, insert, new_recovery
+from tests.support.recovery.topologies import SEMI_SYNC
+from tests.support.recovery.writers import acknowledged, writers
+
+FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
+WAIT_FOREVER = SetSemiSync(source=True, timeout=timedelta(days=1))
+
+
+@asynccontextmanager
+async def semi_synchronous(topology: str, flavor: Flavor) -> AsyncIterator[LabWorld]:
+    async with Lab() as lab:
+        world = await LabWorld.of(await lab.deploy(topology, flavor=flavor, semi_sync=True))
+        try:
+            await by_hand(world, world.fleet.primary, WAIT_FOREVER)
+            yield world
+        finally:
+            world.executor.stop()
+
+
+def known(world: LabWorld, server: LabInstance) -> Instance:
+    return world.snapshot.instances[key_of(server)]
+
+
+async def by_hand(world: LabWorld, server: LabInstance, *operations: Operation) -> None:
+    await server.execute(*sql_of(operations, dialect_of(known(world, server))))
+    world.snapshot = world.snapshot.with_instances([await world.executor.read(known(world, server), settings=True)])
+
+
+async def run_on_primary(world: LabWorld, step: Step, kind: type[Command] = Command) -> StepResult:
+    primary = known(world, world.fleet.primary)
+    # As its own successor it always keeps up, which a block checks first.
+    recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
+    return await world.executor.carry_out(kind(step, recovery, primary), FakeLease(7).guard())
+
+
+async def commits_wait(server: LabInstance) -> bool:
+    return bool(await server.query("SELECT 1 FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi%'"))
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.parametrize("kind", [StepKind.FENCE, StepKind.LOCK_OUT, StepKind.BLOCK])
+async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reconnect(
+    flavor: Flavor, kind: StepKind
+) -> None:
+    async with semi_synchronous("p -> r1", flavor) as world:
+        p, r1 = world.fleet
+        r1.kill()
+        primary = known(world, p)
+        with writers(p) as applications:
+            await eventually(lambda: commits_wait(p), within=10)
+            if kind is StepKind.LOCK_OUT:
+                await world.executor.await_answer(primary, 7, lambda: (lock_out_step(primary), FakeLease(7).guard()))
+            if kind is StepKind.BLOCK:
+                result = await run_on_primary(world, block_step(primary))
+            else:
+                result = await run_on_primary(world, fence_step(primary), FenceCommand)
+            assert result.state is StepState.DONE, result.error or result.outcome
+        assert not await is_writable(p)
+        assert not acknowledged(applications)
+
+
+@pytest.mark.mysql
+async def test_fence_that_cannot_kill_a_writer_leaves_its_commit_waiting() -> None:
+    async with semi_synchronous("p -> r1", Flavor.MYSQL) as world:
+        p, r1 = world.fleet
+        await p.execute(f"REVOKE SYSTEM_USER ON *.* FROM {world.fleet.credentials.management.user}")
+        r1.kill()
+        write = asyncio.create_task(p.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=30))
+        await eventually(lambda: commits_wait(p), within=10)
+        result = await run_on_primary(world, fence_step(known(world, p)), FenceCommand)
+        assert (result.state, write.done()) == (StepState.FAILED, False)
+        assert "needs SYSTEM_USER" in result.error
+        p.kill()
+        await asyncio.gather(write, return_exceptions=True)
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize(
+    ("kind", "held"),
+    [
+        pytest.param(RecoveryKind.DEAD_PRIMARY, ["SELECT 1"], id="failover, idle session"),
+        pytest.param(RecoveryKind.SWITCHOVER, ["SELECT 1"], id="switchover, idle session"),
+        pytest.param(RecoveryKind.DEAD_PRIMARY, ["FLUSH TABLES WITH READ LOCK"], id="dump"),
+        pytest.param(RecoveryKind.DEAD_PRIMARY, ["BACKUP STAGE START", "BACKUP STAGE BLOCK_COMMIT"], id="backup"),
+    ],
+)
+async def test_applications_can_commit_after_a_lossless_promotion_beside_another_session(
+    kind: RecoveryKind, held: list[str]
+) -> None:
+    async with semi_synchronous("p -> r1 r2", Flavor.MARIADB) as world:
+        p, r1, r2 = world.fleet
+        await insert(p, 1)
+        await world.fleet.caught_up()
+        await by_hand(world, r1, SetSemiSync(source=held != ["SELECT 1"]))
+        await by_hand(world, r2)
+        await by_hand(world, p)
+        world.know(p, semi_sync=replace(SEMI_SYNC, timeout=WAIT_FOREVER.timeout, read_time=utc_now()))
+        world.know(r1, promotion_rule=PromotionRule.PREFER)
+        recovery = new_recovery(key_of(p), 7, kind)
+        with r1.connect() as session:
+            for statement in held:
+                session.cursor().execute(statement)
+            if kind is RecoveryKind.SWITCHOVER:
+                recovery = replace(recovery, terms=Terms(target=key_of(r1)))
+            else:
+                p.kill()
+                world.fail()
+            finished = await world.carry_out(recovery, replace(DEFAULT_POLICY, loss_rule=LossRule.LOSSLESS))
+            assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished.error
+            await insert(r1, 2)
+        assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> None:
+    async with semi_synchronous("p", flavor) as world:
+        p = world.fleet.primary
+        world.limit(connect_wait=timedelta(milliseconds=100))
+        verify = partial(run_on_primary, world, step_on(known(world, p), StepKind.VERIFY), VerifyCommand)
+        assert "acknowledging replicas: 0" in (await verify()).error
+        await by_hand(world, p, SetSemiSync(source=False))
+        assert (await verify()).state is StepState.DONE
+        with p.connect() as backup:
+            backup.cursor().execute("FLUSH TABLES WITH READ LOCK")
+            assert "global read lock" in (await verify()).error
