@@ -111,7 +111,12 @@ def executor_settings(settings: RecoverySettings) -> ExecutorSettings:
         long_transaction=settings.long_transaction,
     )
     return ExecutorSettings(
-        connection, limits, settings.fence_timeout, settings.server_lane, settings.fence_lane, credentials(settings)
+        connection,
+        limits,
+        settings.fence_timeout,
+        settings.server_threads,
+        settings.fence_threads,
+        credentials(settings),
     )
 
 

@@ -130,9 +130,9 @@ class RecoverySettings(MysqlAccess):
     audit_file: Path | None = None
     """File to which steps interrupted by a lost lease are appended, in addition to the log. None: the log only."""
 
-    server_lane: Annotated[int, Field(ge=1)] = 16
+    server_threads: Annotated[int, Field(ge=1)] = 16
     """Number of threads for connections to replicas and new primaries."""
-    fence_lane: Annotated[int, Field(ge=1)] = 4
+    fence_threads: Annotated[int, Field(ge=1)] = 4
     """Number of threads for connections to failed primaries; the others never wait for a hung one."""
 
     @model_validator(mode="after")

@@ -162,12 +162,12 @@ def enable_events(instance: Instance, old_primary: Instance) -> Operations:
     if settings is None:
         return ()
     disabled = {
-        (each.database, each.name) for each in (before.idle_events if before else ()) if not each.by_replication
+        (event.database, event.name) for event in (before.idle_events if before else ()) if not event.by_replication
     }
     return tuple(
-        EnableEvent(each.database, each.name, each.definer)
-        for each in settings.idle_events
-        if each.by_replication and (each.database, each.name) not in disabled and _is_quotable(each.definer)
+        EnableEvent(event.database, event.name, event.definer)
+        for event in settings.idle_events
+        if event.by_replication and (event.database, event.name) not in disabled and _is_quotable(event.definer)
     )
 
 
@@ -237,7 +237,7 @@ def repoint(
     A replica without such a channel gets the operations for its default channel. Without GTID the statement has no
     position yet: see `LATER`.
     """
-    channel = next((each for each in instance.channels if each.source == old_source), None)
+    channel = next((channel for channel in instance.channels if channel.source == old_source), None)
     if channel is None:
         channel = ReplicationChannel(old_source, gtid_positioning=True)
     position = None if channel.gtid_positioning or channel.using_gtid.lower() not in ("", "no") else LATER

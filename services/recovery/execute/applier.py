@@ -79,7 +79,7 @@ def with_checkpoint(
 def as_if_applied(state: Instance, channel: ReplicationChannel) -> Instance:
     """Return a replica as if it had applied its whole relay log: the most advanced state it can have."""
     applied = replace(channel, executed_position=channel.read_position)
-    return replace(state, channels=tuple(applied if each is channel else each for each in state.channels))
+    return replace(state, channels=tuple(applied if other is channel else other for other in state.channels))
 
 
 _APPLIERS: Final = (
@@ -131,7 +131,7 @@ def end_waiting_appliers(work: AnyWork, channel: str | None = None) -> None:
 def _end(work: AnyWork, appliers: Iterable[Row]) -> bool:
     """Return whether appliers were killed: this may require the privilege `SYSTEM_USER`."""
     ended = [int(row["id"]) for row in appliers]
-    killed = [work.session.kill(each, work.guard) for each in ended]
+    killed = [work.session.kill(applier, work.guard) for applier in ended]
     return not ended or (all(killed) and _are_gone(work, ended))
 
 
@@ -141,7 +141,7 @@ def _are_gone(work: AnyWork, appliers: Iterable[int]) -> bool:
     If an applier gets a stop request first, it waits for the rest of the transaction after all, because it checks for a
     stop before it checks for a kill.
     """
-    left = _LEFT.format(appliers=", ".join(str(each) for each in appliers))
+    left = _LEFT.format(appliers=", ".join(str(applier) for applier in appliers))
     return any(not work.session.query(left)[0] for _ in polls(work.limits.freeze))
 
 
@@ -194,7 +194,7 @@ def _has_read_all(work: AnyWork, channel: str) -> bool:
     return bool(serially["serially"]) and state.startswith(_HAS_READ_ALL)
 
 
-def drain_as_it_reads(work: Work[ApplierCommand]) -> StepResult:
+def drain_relay_log(work: Work[ApplierCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, by GTID or by position."""
     if not applied_all(work.instance, work.command.source):
         release_read_lock(work)  # A backup that holds the read lock also keeps the applier from committing.
@@ -208,7 +208,7 @@ def _drain(work: Work[ApplierCommand]) -> StepResult:
         return _at_landmark(work, "its relay log had already been applied", landmark_of(work, state))
     work.send_all(work.command.step.operations)
     watch = ApplierWatch(work)
-    state, problem = await_place(work, lambda replica: bool(applied_all(replica, source)), watch, exact=True)
+    state, problem = await_position(work, lambda replica: bool(applied_all(replica, source)), watch, exact=True)
     if problem:
         return watch.failed(f"{problem}; not all changes are applied")
     return _at_landmark(work, "applied its relay log", landmark_of(work, state))
@@ -218,7 +218,7 @@ def _at_landmark(work: AnyWork, outcome: str, landmark: Landmark | None) -> Step
     return ApplierResult(work.number, StepState.DONE, outcome, landmark=landmark)
 
 
-def await_place(
+def await_position(
     work: Work[ApplierCommand],
     is_there: Callable[[Instance], bool],
     watch: ApplierWatch | None = None,
@@ -263,10 +263,12 @@ def catch_up_by_position(work: Work[ApplierCommand]) -> StepResult:
     """
     source, blocked = work.command.source, not work.command.keeps_up
     work = while_writes_wait(work) if blocked else work
-    place, problem = _where_it_is(work, source, blocked=blocked)
+    place, problem = _source_position(work, source, blocked=blocked)
     if place is None:
         return work.failed(problem)
-    state, problem = await_place(work, lambda each: _is_there(each, source, place, blocked=blocked), exact=blocked)
+    state, problem = await_position(
+        work, lambda replica: _is_there(replica, source, place, blocked=blocked), exact=blocked
+    )
     at = f"{place.file}:{place.position}"
     if problem:
         return work.failed(f"{problem}; it has changes left to apply up to {at} of {source}")
@@ -285,7 +287,7 @@ def _is_there(replica: Instance, source: InstanceKey, place: BinlogPosition, *, 
     return has_reached(replica, source, place) and (not blocked or applied_all(replica, source) is True)
 
 
-def _where_it_is(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tuple[BinlogPosition | None, str]:
+def _source_position(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tuple[BinlogPosition | None, str]:
     """Return the end position of a source's binary log, or why it cannot be used."""
     try:
         with work.settings.session(source) as session:

@@ -180,7 +180,7 @@ def read_details(
     session: FencedSession, credentials: Credentials, request: ChangeRequest, instance: Instance
 ) -> ServerDetails:
     """Return what only the planner of this kind of change needs."""
-    names = [request.channel, *(each.name for each in instance.channels), ""]
+    names = [request.channel, *(channel.name for channel in instance.channels), ""]
     channel = next(name for name in names if name is not None)
     match request.kind:
         case ChangeKind.PURGE_BINARY_LOGS:

@@ -36,7 +36,7 @@ from services.recovery.core.operations import sql_of
 from services.recovery.core.plan.positions import by_position
 from services.recovery.core.plan.situation import unreadable
 from services.recovery.execute import switchover
-from services.recovery.execute.applier import drain_as_it_reads
+from services.recovery.execute.applier import drain_relay_log
 from services.recovery.execute.change import change, read_details
 from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.queries import is_as_started, read_semi_sync, read_server, read_settings
@@ -70,7 +70,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.FENCE: switchover.fence_former,
     StepKind.FREEZE: freeze,
     StepKind.CATCH_UP: switchover.catch_up_and_keep_up,
-    StepKind.DRAIN: drain_as_it_reads,
+    StepKind.DRAIN: drain_relay_log,
     StepKind.PROMOTE: promote,
     StepKind.REPOINT: switchover.follow,
     StepKind.SEMI_SYNC: semi_sync,
@@ -94,16 +94,16 @@ _ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN
 """Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
 _ONE_ATTEMPT: Final = (StepKind.FENCE, StepKind.FREEZE)
 """Steps that all others wait for: after one timeout the recovery continues without that server."""
-_PATIENCE: Final = timedelta(seconds=15)
+_HUNG_CONNECT_TIMEOUT: Final = timedelta(seconds=15)
 """Longest wait for a hung server to accept a connection, before a new attempt."""
 _HUNG_SERVER_TIMEOUT: Final = timedelta(hours=1)
 """Longest wait for an answer of a hung server on an open session."""
-_PATIENT_LANE: Final = 8
+_HUNG_THREADS: Final = 8
 """Number of threads that only wait for hung servers."""
-_COPY_LANE: Final = 64
+_CLONE_THREADS: Final = 64
 """Number of threads that only wait for clones, which take hours: no other work queues behind them."""
-_CROWD_LANE, _MOST_OF_CROWD = 64, 256
-"""Usual and maximum number of threads for the replicas of primaries that have more replicas than `server_lane`: the
+_OVERFLOW_THREADS, _MAX_OVERFLOW_THREADS = 64, 256
+"""Usual and maximum number of threads for the replicas of primaries that have more replicas than `server_threads`: the
 maximum is more than discovery adds in one cluster. An attacker can add hundreds that respond slowly: they must not
 delay the others."""
 _SIDE_BUDGET: Final = timedelta(milliseconds=200)
@@ -114,19 +114,21 @@ class MysqlExecutor:
 
     def __init__(self, settings: ExecutorSettings) -> None:
         self._settings = settings
-        self._servers = TaskThreads.started(settings.server_lane, "servers")
-        self._crowd = TaskThreads.started(_CROWD_LANE, "crowd", _MOST_OF_CROWD)
-        self._fences = TaskThreads.started(settings.fence_lane, "fences")
-        self._patient = TaskThreads(_PATIENT_LANE, thread_name_prefix="patient")
-        self._copies = TaskThreads(_COPY_LANE, thread_name_prefix="copies")
-        self._lanes = {StepKind.FENCE: self._fences, StepKind.CLONE: self._copies}
+        self._servers = TaskThreads.started(settings.server_threads, "servers")
+        self._overflow = TaskThreads.started(_OVERFLOW_THREADS, "overflow", _MAX_OVERFLOW_THREADS)
+        self._fences = TaskThreads.started(settings.fence_threads, "fences")
+        self._hung = TaskThreads(_HUNG_THREADS, thread_name_prefix="hung")
+        self._clones = TaskThreads(_CLONE_THREADS, thread_name_prefix="clones")
+        self._pools = {StepKind.FENCE: self._fences, StepKind.CLONE: self._clones}
         self._slots: dict[InstanceKey, SessionSlot] = {}
-        self._standing = IdleSessions(settings.session)
+        self._idle = IdleSessions(settings.session)
         self._waiting: set[FencedSession] = set()
         self._fence_connection = replace(
             settings.connection, connect_timeout=settings.fence_timeout, read_timeout=settings.fence_timeout
         )
-        self._patient_connection = replace(settings.connection, connect_timeout=_PATIENCE, read_timeout=_PATIENCE)
+        self._hung_connection = replace(
+            settings.connection, connect_timeout=_HUNG_CONNECT_TIMEOUT, read_timeout=_HUNG_CONNECT_TIMEOUT
+        )
         self._side_connection = replace(
             settings.connection, connect_timeout=_SIDE_BUDGET, read_timeout=_SIDE_BUDGET, write_timeout=_SIDE_BUDGET
         )
@@ -136,35 +138,35 @@ class MysqlExecutor:
         self._fences.submit(self._open_ahead, self._slot(failed.key), failed.key, self._fence_connection, token)
         for replica in replicas:
             slot = self._slot(replica.key)
-            slot.in_crowd = len(replicas) > self._settings.server_lane
-            self._lane_of(replica.key).submit(self._open_ahead, slot, replica.key, self._settings.connection, token)
+            slot.in_overflow = len(replicas) > self._settings.server_threads
+            self._pool_of(replica.key).submit(self._open_ahead, slot, replica.key, self._settings.connection, token)
 
-    def _lane_of(self, key: InstanceKey) -> TaskThreads:
+    def _pool_of(self, key: InstanceKey) -> TaskThreads:
         slot = self._slots.get(key)
-        return self._crowd if slot is not None and slot.in_crowd else self._servers
+        return self._overflow if slot is not None and slot.in_overflow else self._servers
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
-        self._standing.keep(instances, token)
+        self._idle.keep(instances, token)
 
     async def await_answer(self, instance: Instance, token: int, lock_out: LockOut) -> Instance:
         """Wait a long time for a server to respond, send the lock-out if there is one, and read the server."""
-        standing = self._standing.take(instance.key, token)
-        if standing is not None:
-            answer = asyncio.create_task(self._answer(standing, instance, lock_out))
+        idle = self._idle.take(instance.key, token)
+        if idle is not None:
+            answer = asyncio.create_task(self._answer(idle, instance, lock_out))
             if not await is_back_before(answer, instance.key, _HUNG_SERVER_TIMEOUT):
                 return await answer
-            standing.abort()  # A query sent before the host was back would be retransmitted too late.
+            idle.abort()  # A query sent before the host was back would be retransmitted too late.
             await answer
-        elif await answered_attempt(instance.key, _PATIENCE) is None:
+        elif await answered_attempt(instance.key, _HUNG_CONNECT_TIMEOUT) is None:
             return unreadable(instance, "no connection in time")
-        session = self._settings.session(instance.key, token, self._patient_connection)
+        session = self._settings.session(instance.key, token, self._hung_connection)
         return await self._answer(session, instance, lock_out)
 
     async def _answer(self, session: FencedSession, instance: Instance, lock_out: LockOut) -> Instance:
         self._waiting.add(session)
         try:
             return await asyncio.get_running_loop().run_in_executor(
-                self._patient, self._await_answer, session, instance, lock_out
+                self._hung, self._await_answer, session, instance, lock_out
             )
         except asyncio.CancelledError:
             session.abort()
@@ -228,10 +230,10 @@ class MysqlExecutor:
             problem = "this version cannot run such a step"
             return StepResult(command.step.number, StepState.FAILED, error=problem, remaining=command.step.statements)
         assert command.instance is not None
-        lane = self._lanes.get(command.step.kind) or self._lane_of(command.instance.key)
+        pool = self._pools.get(command.step.kind) or self._pool_of(command.instance.key)
         limit = TimeLimit(self._longest(command))
         try:
-            return await loop.run_in_executor(lane, self._carry_out, command, guard, limit)
+            return await loop.run_in_executor(pool, self._carry_out, command, guard, limit)
         finally:
             limit.end()
 
@@ -310,7 +312,7 @@ class MysqlExecutor:
 
     async def _verify(self, command: VerifyCommand) -> StepResult:
         affected = (*((command.instance,) if command.instance is not None else ()), *command.followers)
-        states = await asyncio.gather(*(self.read(each) for each in affected))
+        states = await asyncio.gather(*(self.read(server) for server in affected))
         differences = [
             f"{state.key}: {state.reading.error}"
             if not state.reading.last_check_valid
@@ -325,7 +327,7 @@ class MysqlExecutor:
         extra = "" if former is None else await self._extra(former, states[0])
         if former is not None and extra:
             differences.append(f"{former.key} has {extra}, which {states[0].key} lacks")
-        differing = "; ".join(each for each in differences if each)
+        differing = "; ".join(filter(None, differences))
         reading = states[0] if command.instance is not None and states[0].reading.last_check_valid else None
         if differing:
             number, failed = command.step.number, StepState.FAILED
@@ -353,8 +355,8 @@ class MysqlExecutor:
                 return unreadable(instance, "no connection in time")
         limit = TimeLimit(self._settings.limits.replica)
         try:
-            lane = self._lane_of(instance.key)
-            return await asyncio.get_running_loop().run_in_executor(lane, self._read, instance, limit, settings)
+            pool = self._pool_of(instance.key)
+            return await asyncio.get_running_loop().run_in_executor(pool, self._read, instance, limit, settings)
         finally:
             limit.end()
 
@@ -430,7 +432,7 @@ class MysqlExecutor:
         if session is not None:
             session.abort()
             if session.connection_id:
-                self._crowd.submit(self._end_statement, key, session.connection_id)
+                self._overflow.submit(self._end_statement, key, session.connection_id)
 
     def _end_statement(self, key: InstanceKey, connection_id: int) -> None:
         try:
@@ -441,14 +443,14 @@ class MysqlExecutor:
     def stop(self) -> None:
         """Close everything; statements are aborted, and their threads end."""
         self.release(list(self._slots))
-        self._standing.stop()
+        self._idle.stop()
         for session in self._waiting:
             session.abort()
         self._servers.shutdown(wait=False, cancel_futures=True)
-        self._crowd.shutdown(wait=False, cancel_futures=True)
+        self._overflow.shutdown(wait=False, cancel_futures=True)
         self._fences.shutdown(wait=False)
-        self._patient.shutdown(wait=False, cancel_futures=True)
-        self._copies.shutdown(wait=False, cancel_futures=True)
+        self._hung.shutdown(wait=False, cancel_futures=True)
+        self._clones.shutdown(wait=False, cancel_futures=True)
 
 
 def _is_waited_for(command: Command) -> bool:
@@ -462,13 +464,13 @@ def _unreached(
     number, problem = command.step.number, describe(error)
     gone = isinstance(error, ServerUnreachable) and error.number == errno.ECONNREFUSED
     if not sent:
-        told = f"not reached: {problem}"
+        message = f"not reached: {problem}"
         if isinstance(command, FenceCommand) and isinstance(error, AccessDenied | StatementFailed) and error.number:
-            return FenceResult(number, StepState.FAILED, error=told, dead=True, refused=True)
-        return StepResult(number, StepState.FAILED, error=told, dead=True, gone=gone)
+            return FenceResult(number, StepState.FAILED, error=message, dead=True, refused=True)
+        return StepResult(number, StepState.FAILED, error=message, dead=True, gone=gone)
     text = problem if problem == earlier else f"{earlier}, then {problem}"
     if unpromoted:
-        told = f"the connection ended before the server was made writable: {text}"
-        return PromoteResult(number, StepState.FAILED, error=told, unpromoted=True, gone=gone)
-    told = f"the connection ended and the server does not respond: {text}"
-    return StepResult(number, StepState.UNKNOWN, error=told, gone=gone)
+        message = f"the connection ended before the server was made writable: {text}"
+        return PromoteResult(number, StepState.FAILED, error=message, unpromoted=True, gone=gone)
+    message = f"the connection ended and the server does not respond: {text}"
+    return StepResult(number, StepState.UNKNOWN, error=message, gone=gone)

@@ -4,9 +4,11 @@ On MySQL, `super_read_only` waits for commits that wait for a semi-synchronous a
 wait even if their sessions are killed. Only switching semi-synchronous replication off ends them, which reports success
 to every client that is still connected. `offline_mode` does not keep privileged clients from reconnecting. So:
 
-1. `super_read_only = ON` is sent and stays pending. Every new write queues behind its lock request, and fails after it.
-2. A second session kills the sessions of applications. No client is then left with a write in progress.
-3. Only then does the second session switch the wait off. The commits end, and the pending statement completes.
+1. `super_read_only = ON` is sent. The rest happens on other sessions, and only if it stays pending.
+2. The global read lock is requested. Every new write queues behind the request. The pending statement would not do
+   for that: it releases its own lock between setting `read_only` and `super_read_only`, and privileged writes pass.
+3. The sessions of applications are killed. No client is then left with a write in progress.
+4. Only then is the wait switched off. The commits end, the pending statement completes, and the queued writes fail.
 
 On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`.
 """
@@ -14,7 +16,9 @@ On MariaDB a killed session stops waiting, and one statement does everything: se
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -22,8 +26,16 @@ from typing import Final
 from services.recovery.core import statements
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import Kill, KillSessions, Operation, SetOfflineMode, SetReadOnly, SetSemiSync
-from services.recovery.execute.queries import how_read_only, read_semi_sync, who_may_write
+from services.recovery.core.operations import (
+    Kill,
+    KillSessions,
+    Operation,
+    SetOfflineMode,
+    SetReadLock,
+    SetReadOnly,
+    SetSemiSync,
+)
+from services.recovery.execute.queries import how_read_only, read_semi_sync, unbound_accounts
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -42,7 +54,7 @@ _LONGEST_PENDING: Final = timedelta(seconds=2.5)
 _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
 _QUEUED: Final = "Waiting for global read lock"
-_PENDING: Final = (_QUEUED, "Waiting for commit lock")
+_LOCKING: Final = (_QUEUED, "Waiting for table flush", "Waiting for commit lock")
 _UNCOMMITTED: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_modified > 0"
 _LOCKED: Final = "SHOW GLOBAL VARIABLES LIKE 'offline_mode'"
 _BINLOG_CACHES: Final = "SHOW GLOBAL STATUS LIKE 'Binlog%cache_use'"
@@ -65,7 +77,7 @@ def fence(work: AnyWork) -> StepResult:
     state, wrote = work.read(), _wrote_since_start(work)
     outcome, writers = f"read-only; application sessions closed: {killed}", None
     if state.flavor is Flavor.MARIADB:  # One statement killed them, and does not return their number.
-        writers = who_may_write(work.session)
+        writers = unbound_accounts(work.session)
         outcome = f"{how_read_only(writers)}; application sessions were closed"
     return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(writers))
 
@@ -87,38 +99,30 @@ def force_read_only(work: AnyWork, grace: timedelta) -> int:
         StatementFailed: It is still writable, and its commits wait for replicas as before.
         LeaseLost, MysqlError: See `FencedSession.change`.
     """
-    work.limit_lock_waits(grace + _LOCK_TIMEOUT)
     work.session.take(work.guard)
-    (statement,), killed = work.sql(SetReadOnly(True)), 0
-    with ThreadPoolExecutor(1, thread_name_prefix="read_only") as pool:
-        bound = grace + work.limits.fence_statement
-        pending = pool.submit(work.session.change, statement, work.guard, bound, grace + _LOCK_TIMEOUT)
-        if not _ends(pending, grace.total_seconds()):
-            try:
-                with work.session.companion(work.settings.connection) as companion:
-                    killed = _end_writes(replace(work, session=companion), pending, work.session.connection_id)
-            finally:
-                if not pending.done():
-                    work.session.abort()
-        pending.result()
-    return killed
+    with _pending(work, SetReadOnly(True), grace) as pending:
+        if _ends(pending, grace.total_seconds()):
+            pending.result()
+            return 0
+        with work.session.companion(work.settings.connection) as companion:
+            return _end_writes(replace(work, session=companion), pending, work.session.connection_id)
 
 
 def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
     """End the writes that a pending `super_read_only` waits for, or else cancel it; return the number of kills."""
     deadline_s = time.monotonic() + _LONGEST_PENDING.total_seconds()
-    queues = any(pending.done() or _holds_back_writes(work, pending_id) for _ in polls(work.limits.fence_statement))
-    clients = {int(row["id"]) for row in application_sessions(work)}
-    killed = {client for client in clients if work.session.kill(client, work.guard)}
-    survivors = _writers_among(work, clients - killed)
     waits = read_semi_sync(work.session, work.instance).semi_sync.source_enabled
-    releases = waits and queues and not survivors and not pending.done() and time.monotonic() < deadline_s
-    if releases:
-        work.send(SetSemiSync(source=False))
-    if _ends(pending, deadline_s - time.monotonic()) and pending.exception() is None:
-        return len(killed)
-    if releases:
-        work.send(SetSemiSync(source=True), work.limits.fence_statement)
+    with _writes_queued(work) if waits else nullcontext(False) as queued:
+        clients = {int(row["id"]) for row in application_sessions(work)}
+        killed = {client for client in clients if work.session.kill(client, work.guard)}
+        survivors = _writers_among(work, clients - killed)
+        releases = queued and not survivors and not pending.done() and time.monotonic() < deadline_s
+        if releases:
+            work.send(SetSemiSync(source=False))
+        if _ends(pending, deadline_s - time.monotonic()) and pending.exception() is None:
+            return len(killed)
+        if releases:
+            work.send(SetSemiSync(source=True), work.limits.fence_statement)
     if pending.done():
         pending.result()
     work.send(Kill(pending_id, whole_session=False), work.limits.fence_statement)
@@ -132,12 +136,39 @@ def _ends(pending: Future[None], timeout_s: float) -> bool:
     return bool(wait([pending], max(timeout_s, 0)).done)
 
 
-def _holds_back_writes(work: AnyWork, pending_id: int) -> bool:
-    return any(row["id"] == pending_id and row["state"] in _PENDING for row in sessions(work))
+@contextmanager
+def _writes_queued(work: AnyWork) -> Iterator[bool]:
+    """Request the global read lock for the length of a block; yield whether new writes are known to queue."""
+    with (
+        work.session.companion(work.settings.connection) as barrier,
+        _pending(replace(work, session=barrier), SetReadLock(True)) as request,
+    ):
+
+        def is_in_place() -> bool:
+            if request.done():
+                return request.exception() is None
+            return any(row["id"] == barrier.connection_id and row["state"] in _LOCKING for row in sessions(work))
+
+        yield any(is_in_place() for _ in polls(work.limits.fence_statement))
+        work.session.kill(barrier.connection_id, work.guard)
+
+
+@contextmanager
+def _pending(work: AnyWork, operation: Operation, grace: timedelta = timedelta()) -> Iterator[Future[None]]:
+    """Send a statement that waits for a lock from another thread; abort its session if it outlasts the block."""
+    (statement,), timeout = work.sql(operation), grace + _LOCK_TIMEOUT
+    work.limit_lock_waits(timeout)
+    with ThreadPoolExecutor(1, thread_name_prefix="pending") as pool:
+        pending = pool.submit(work.session.change, statement, work.guard, grace + work.limits.fence_statement, timeout)
+        try:
+            yield pending
+        finally:
+            if not pending.done():
+                work.session.abort()
 
 
 def _writers_among(work: AnyWork, connection_ids: set[int]) -> list[int]:
-    """Return those sessions that may be committing, or could commit despite a pending `super_read_only`."""
+    """Return those sessions that may be committing, or could commit although new writes queue."""
     if not connection_ids:
         return []
     active = [row for row in sessions(work) if row["command"] != "Sleep" and row["state"] != _QUEUED]

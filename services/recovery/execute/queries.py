@@ -13,6 +13,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -115,10 +116,10 @@ def is_as_started(session: FencedSession, instance: Instance) -> bool:
     """
     select = select_origins(session.dialect)
     try:
-        found = session.query(select)[0] if select else ()
+        origins = session.query(select)[0] if select else ()
     except (PrivilegeMissing, StatementFailed):
         return False
-    return bool(found) and not any(is_set_by_hand(str(row["origin"])) for row in found)
+    return bool(origins) and not any(is_set_by_hand(str(row["origin"])) for row in origins)
 
 
 def read_settings(session: FencedSession, instance: Instance) -> Instance:
@@ -223,7 +224,7 @@ _ACCOUNTS: Final = (
 _NAMED: Final = 5
 
 
-def who_may_write(session: FencedSession) -> str | None:
+def unbound_accounts(session: FencedSession) -> str | None:
     """Return the accounts that can still write to a read-only MariaDB server; empty: no account has the privilege.
 
     None: the server is read-only for every account, whatever its privileges.
@@ -231,15 +232,15 @@ def who_may_write(session: FencedSession) -> str | None:
     if session.query(_BINDS_ALL)[0][0]["all_bound"]:
         return None
     privilege = exempting_privilege(session.dialect)
-    found = [str(row["account"]) for row in session.query(_ACCOUNTS.format(privilege=literal(privilege)))[0]]
-    if not found:
+    accounts = [str(row["account"]) for row in session.query(_ACCOUNTS.format(privilege=literal(privilege)))[0]]
+    if not accounts:
         return ""
-    named = ", ".join(found[:_NAMED]) + (f" and {len(found) - _NAMED} more" if len(found) > _NAMED else "")
+    named = ", ".join(accounts[:_NAMED]) + (f" and {len(accounts) - _NAMED} more" if len(accounts) > _NAMED else "")
     return f"{named} may still write ({privilege}): primacy's account needs SUPER to prevent it"
 
 
 def how_read_only(who: str | None) -> str:
-    """Return a text about how far a MariaDB server is read-only, from the result of `who_may_write`."""
+    """Return a text about how far a MariaDB server is read-only, from the result of `unbound_accounts`."""
     if who is None:
         return "read-only for every account"
     return f"read-only, but {who}" if who else "read-only"
@@ -331,9 +332,9 @@ class Credentials:
 
     def remember(self, session: FencedSession, channel: str, cluster_id: str) -> None:
         """Keep the stored account of a channel that is about to be deleted, if primacy's account can read it."""
-        found = _stored(session, channel)
-        if found is not None:
-            self.promoted[cluster_id] = found
+        account = _stored(session, channel)
+        if account is not None:
+            self.promoted[cluster_id] = account
 
     def find(self, session: FencedSession, channel: str) -> ReplicationAccount | None:
         """Return the replication account; None if there is none.
@@ -342,9 +343,9 @@ class Credentials:
             session: Open session on a server of the cluster that has the channel to copy.
         """
         if self.query:
-            found = _first(session, _OPERATORS_SESSION, self.query.rstrip("; \n"), _OUR_SESSION)
-            if found is not None:
-                return found
+            account = _first(session, _OPERATORS_SESSION, self.query.rstrip("; \n"), _OUR_SESSION)
+            if account is not None:
+                return account
         return self.account or _stored(session, channel)
 
 
@@ -379,7 +380,7 @@ def with_account(session: FencedSession, credentials: Credentials, start: StartR
 def _first(session: FencedSession, *queries: str) -> ReplicationAccount | None:
     """Return the account in the first row of a query; None if it is refused or returns no account."""
     try:
-        rows = [row for found in session.query(*queries) for row in found]
+        rows = [row for result in session.query(*queries) for row in result]
     except (PrivilegeMissing, StatementFailed):
         return None
     return _account(rows[0]) if rows else None

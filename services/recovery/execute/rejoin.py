@@ -50,7 +50,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
 def _set_source(work: Work[AttachCommand], state: Instance, source: InstanceKey, after: Operations) -> None:
     """Configure and start the channel of an instance; `after`: the operations that follow."""
     if state.channels:
-        by_gtid = replace(state, channels=tuple(replace(each, gtid_positioning=True) for each in state.channels))
+        by_gtid = replace(state, channels=tuple(replace(channel, gtid_positioning=True) for channel in state.channels))
         work.send_all(statements.repoint(by_gtid, state.channels[0].source, source), after)
         return
     like, account = _channel_like(work, source)

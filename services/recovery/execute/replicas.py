@@ -26,7 +26,7 @@ from services.recovery.core.operations import (
 from services.recovery.core.plan.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.plan.replicate_from import changed_settings
 from services.recovery.execute.applier import (
-    await_place,
+    await_position,
     end_waiting_appliers,
     has_reached,
     is_exactly_at,
@@ -111,9 +111,11 @@ def _repoint_from_landmark(
             "no common position of its binary log and that of the new primary is known", (stop, change, start)
         )
     others = change.at(landmark.successor), start
-    await_place(work, lambda each: not _receives(each, source) or has_reached(each, source, landmark.failed))
+    await_position(
+        work, lambda replica: not _receives(replica, source) or has_reached(replica, source, landmark.failed)
+    )
     work.send_all(statements.stop_receiving(work.instance, source), (stop, *others))
-    await_place(work, lambda each: applied_all(each, source) is True)
+    await_position(work, lambda replica: applied_all(replica, source) is True)
     work.send_all((stop,), others)
     if not is_exactly_at(work, work.read(), source, landmark.failed):
         at = f"{landmark.failed.file}:{landmark.failed.position}"
@@ -168,7 +170,7 @@ request after each event.
 def freeze(work: Work[FreezeCommand]) -> StepResult:
     """Stop a replica from receiving, and read its GTID set or position."""
     source = work.command.source
-    elsewhere = None if work.command.current else _left_alone(work)
+    elsewhere = None if work.command.current else _skipped_if_moved(work)
     if elsewhere is not None:
         return elsewhere
     if by_position(work.instance, source):
@@ -263,7 +265,7 @@ def _without_partial_transaction(work: AnyWork, state: Instance, source: Instanc
     return state
 
 
-def _left_alone(work: Work[FreezeCommand]) -> StepResult | None:
+def _skipped_if_moved(work: Work[FreezeCommand]) -> StepResult | None:
     """Return a result with the reason and the reading if a replica must not be frozen; None: it must.
 
     The replica may have been re-pointed since discovery last read it. Frozen, it would stay behind, because no later

@@ -51,6 +51,8 @@ _OTHERS: Final = (
 )
 _OWN: Final = "SELECT ID AS id FROM {} WHERE USER = SUBSTRING_INDEX(USER(), '@', 1)"
 _KILL_BOUND: Final = timedelta(seconds=1)
+_KILL_EFFECT: Final = timedelta(milliseconds=100)
+"""A kill waits for no lock, so the lease alone covers it: a long wait for an applier outlasts the hold of its step."""
 _LOCK_TIMEOUT: Final = timedelta(seconds=6)
 _NO_SUCH_SESSION: Final = 1094
 _MAY_NOT_KILL: Final = 1095
@@ -296,7 +298,7 @@ class FencedSession:
             if token is not None and token > self.token and not guard.is_confirmed():
                 raise LeaseLost(f"a recovery with the newer fencing token {token} is running on {self.key}")
             self._kill(connection_id, guard)
-        if holder is not None and int(holder) not in {each for each, _ in others}:
+        if holder is not None and int(holder) not in {connection_id for connection_id, _ in others}:
             # An executor without a visible token (MariaDB), or an application. The next check fails if it is newer.
             self._kill(int(holder), guard)
         if state["got"] != 1 and (holder is None or int(holder) in own or not self._foreign_holder()):
@@ -352,7 +354,7 @@ class FencedSession:
     def kill(self, connection_id: int, guard: LeaseGuard) -> bool:
         """Kill a session; return False if it had ended, or if this account may not kill it."""
         try:
-            self.change(f"KILL {connection_id:d}", guard, _KILL_BOUND)
+            self.change(f"KILL {connection_id:d}", guard, _KILL_EFFECT, _KILL_BOUND)
         except StatementFailed as error:
             if error.number not in (_NO_SUCH_SESSION, _MAY_NOT_KILL):
                 raise
@@ -394,7 +396,7 @@ class SessionSlot(ExclusiveResource):
     def __init__(self) -> None:
         super().__init__()
         self.session: FencedSession | None = None
-        self.in_crowd = False
+        self.in_overflow = False
         """Whether its primary has so many replicas that they have their own threads."""
         self.silence: ServerTimeout | None = None
         """Result of the attempt to open it in advance if the server hangs: the fence need not wait for that again."""
@@ -434,21 +436,21 @@ class IdleSessions:
 
     def __init__(self, make: Callable[[InstanceKey, int], FencedSession]) -> None:
         self._make = make
-        self._pool = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="standing")
+        self._pool = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="idle")
         self._sessions: dict[InstanceKey, FencedSession] = {}
         self._opening: set[InstanceKey] = set()
         self._stopped = False
 
     def keep(self, instances: Sequence[Instance], token: int) -> None:
         """Keep a session at each of these servers, if they respond, and close all others."""
-        wanted = {each.key for each in instances}
+        wanted = {server.key for server in instances}
         for key, session in list(self._sessions.items()):  # The threads add others at the same time.
             if key not in wanted or not _is_good(session, token):
                 self._sessions.pop(key).close()
-        for each in instances:
-            if each.reading.last_check_valid and each.key not in self._sessions and each.key not in self._opening:
-                self._opening.add(each.key)
-                self._pool.submit(self._open, each.key, token)
+        for server in instances:
+            if server.reading.last_check_valid and server.key not in self._sessions and server.key not in self._opening:
+                self._opening.add(server.key)
+                self._pool.submit(self._open, server.key, token)
 
     def take(self, key: InstanceKey, token: int) -> FencedSession | None:
         """Return the session on a server, which then belongs to the caller; None = there is none."""

@@ -54,15 +54,15 @@ class ExecutorSettings:
 
     Attributes:
         fence_timeout: Longest time for a failed primary to accept a connection.
-        server_lane: Threads for replicas and new primaries.
-        fence_lane: Threads for failed primaries.
+        server_threads: Threads for replicas and new primaries.
+        fence_threads: Threads for failed primaries.
     """
 
     connection: ConnectionSettings
     limits: StepLimits = field(default_factory=StepLimits)
     fence_timeout: timedelta = timedelta(milliseconds=100)
-    server_lane: int = 16
-    fence_lane: int = 4
+    server_threads: int = 16
+    fence_threads: int = 4
     credentials: Credentials = field(default_factory=Credentials)
     servers: Callable[[], Servers] = TopologySnapshot
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final, Generic, TypeVar
@@ -22,6 +22,7 @@ from services.recovery.core.commands import (
     VerifyCommand,
 )
 from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     KillSessions,
@@ -362,7 +363,8 @@ class ApplierWatch:
         work.session.progress = f"after {now_s - self._began_s:.0f} s its applier {doing}; still to apply: {backlog}"
         feeds = step.kind is StepKind.CATCH_UP and step.source != work.command.source
         if (feeds or step.kind is StepKind.DRAIN) and self._deadline.stalls(now_s):
-            end_application_sessions(work)
+            with suppress(HoldOver):
+                end_application_sessions(work)
         return why_not_applying(state, source) or ("" if self._deadline.left_s(now_s) else self._deadline.over)
 
 

@@ -56,7 +56,7 @@ from services.recovery.execute.queries import (
     read_semi_sync,
     read_server,
     read_settings,
-    who_may_write,
+    unbound_accounts,
 )
 from services.recovery.execute.replicas import await_connected, repoint
 from services.recovery.execute.session import FencedSession
@@ -208,9 +208,9 @@ def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
     channel = channel_from(work.read(), successor)
     if channel is None:
         work.send(SetReadLock(False))  # Its channel is configured now; the server refuses this under the lock.
-        return _kept_apart(work, lambda: repoint(work))
+        return _lock_out_on_failure(work, lambda: repoint(work))
     kept_out = _unblock(work, (StartReplica(),))
-    result = _kept_apart(work, lambda: await_connected(work, successor, channel))
+    result = _lock_out_on_failure(work, lambda: await_connected(work, successor, channel))
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 
@@ -238,10 +238,12 @@ def _unblock(work: AnyWork, start: Operations = ()) -> str:
         raise refused
     if not clients:
         return ""
-    return f"; {', '.join(clients)} still writes here, and the server is {how_read_only(who_may_write(work.session))}"
+    return (
+        f"; {', '.join(clients)} still writes here, and the server is {how_read_only(unbound_accounts(work.session))}"
+    )
 
 
-def _kept_apart(work: AnyWork, follow: Callable[[], StepResult]) -> StepResult:
+def _lock_out_on_failure(work: AnyWork, follow: Callable[[], StepResult]) -> StepResult:
     """Keep every account from writing to a server whose replication does not start."""
     try:
         result = follow()
@@ -314,8 +316,8 @@ def block(work: AnyWork) -> StepResult:
     state = work.read()
     mariadb = work.session.dialect.mariadb
     if state.read_only and state.super_read_only and not mariadb:
-        told = "it was already read-only"
-        return BlockResult(work.number, StepState.DONE, told, gtid_set=state.executed_gtid_set)
+        outcome = "it was already read-only"
+        return BlockResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set)
     behind = "" if state.read_only else _why_not_yet(work)
     if behind:
         return StepResult(work.number, StepState.SKIPPED, behind)
@@ -362,7 +364,7 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
     if work.instance.key != work.command.source:
         return repoint(work)
     start = work.command.step.operations_of(StartReplica)
-    extra = _written_alone(work)
+    extra = _errant_gtids(work)
     if extra:
         end_application_sessions(work)
         problem = f"it has {extra}, which {work.command.successor} lacks: it was not started"
@@ -380,7 +382,7 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
     return repoint(work)
 
 
-def _written_alone(work: Work[ApplierCommand]) -> str:
+def _errant_gtids(work: Work[ApplierCommand]) -> str:
     """Return the errant transactions of an old primary; empty if there are none, or if they are not known."""
     if work.command.recovery.landmark is not None:
         return ""  # Without GTID the end of its binary log shows this: see `_place`.

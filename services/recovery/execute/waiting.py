@@ -159,8 +159,8 @@ async def answered_attempt(key: InstanceKey, within: timedelta) -> int | None:
             await asyncio.wait({answered}, timeout=_EVERY_S)
             if answered.done():
                 break
-        for each in attempts:
-            each.cancel()
+        for task in attempts:
+            task.cancel()
     return answered.result() if answered.done() else None
 
 
@@ -183,8 +183,8 @@ async def _resolved(key: InstanceKey, within: timedelta) -> list[str]:
     """Return the addresses of a host; resolved only once, because resolvers may be slow."""
     with suppress(OSError):
         async with asyncio.timeout(within.total_seconds()):
-            found = await asyncio.get_running_loop().getaddrinfo(key.host, key.port)
-            return list(dict.fromkeys(str(each[4][0]) for each in found))
+            records = await asyncio.get_running_loop().getaddrinfo(key.host, key.port)
+            return list(dict.fromkeys(str(record[4][0]) for record in records))
     return []
 
 

@@ -96,10 +96,10 @@ def position_options(dialect: Dialect, position: BinlogPosition) -> tuple[str, s
 
 def change_channel(dialect: Dialect, channel: str, *options: str) -> str:
     """Return the statement that sets options of a stopped channel."""
-    told = ", ".join(options)
+    listed = ", ".join(options)
     if dialect.mariadb:
-        return f"CHANGE MASTER {literal(channel)} TO {told}"
-    return f"{dialect.change_source} {told} FOR CHANNEL {literal(channel)}"
+        return f"CHANGE MASTER {literal(channel)} TO {listed}"
+    return f"{dialect.change_source} {listed} FOR CHANNEL {literal(channel)}"
 
 
 def _positioning(dialect: Dialect, config: ChannelConfig) -> list[str]:
@@ -190,7 +190,7 @@ def _mariadb_settings(settings: ChannelSettings) -> list[str]:
         "DO_DOMAIN_IDS": filters.do_domain_ids,
         "IGNORE_DOMAIN_IDS": filters.ignore_domain_ids,
     }  # fmt: skip
-    return [f"{name} = ({', '.join(str(each) for each in ids)})" for name, ids in lists.items() if ids]
+    return [f"{name} = ({', '.join(str(number) for number in ids)})" for name, ids in lists.items() if ids]
 
 
 def _account(text: str) -> str:

@@ -11,7 +11,6 @@ from functools import partial
 
 import pytest
 
-from services.recovery.core.announcements import key_of
 from services.recovery.core.commands import Command, FenceCommand, StepResult, VerifyCommand
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
@@ -23,9 +22,8 @@ from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.outcome import is_writable
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import LabWorld, insert, new_recovery
+from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery
 from tests.support.recovery.topologies import SEMI_SYNC
 from tests.support.recovery.writers import acknowledged, writers
 
@@ -69,9 +67,8 @@ async def commits_wait(server: LabInstance) -> bool:
 async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reconnect(
     flavor: Flavor, kind: StepKind
 ) -> None:
-    async with semi_synchronous("p -> r1", flavor) as world:
-        p, r1 = world.fleet
-        r1.kill()
+    async with semi_synchronous("p", flavor) as world:
+        p = world.fleet.primary
         primary = known(world, p)
         with writers(p) as applications:
             await eventually(lambda: commits_wait(p), within=10)
@@ -88,10 +85,11 @@ async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reco
 
 @pytest.mark.mysql
 async def test_fence_that_cannot_kill_a_writer_leaves_its_commit_waiting() -> None:
-    async with semi_synchronous("p -> r1", Flavor.MYSQL) as world:
-        p, r1 = world.fleet
-        await p.execute(f"REVOKE SYSTEM_USER ON *.* FROM {world.fleet.credentials.management.user}")
-        r1.kill()
+    async with semi_synchronous("p", Flavor.MYSQL) as world:
+        p = world.fleet.primary
+        await p.execute(
+            "SET sql_log_bin = 0", f"REVOKE SYSTEM_USER ON *.* FROM {world.fleet.credentials.management.user}"
+        )
         write = asyncio.create_task(p.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=30))
         await eventually(lambda: commits_wait(p), within=10)
         result = await run_on_primary(world, fence_step(known(world, p)), FenceCommand)

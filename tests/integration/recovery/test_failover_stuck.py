@@ -165,9 +165,16 @@ async def test_applier_that_builds_an_index_is_waited_for_with_visible_progress(
             await eventually(lambda: has_received_all(r1, p), within=10)
             p.kill()
             failover = asyncio.create_task(fail_over(world, patience))
-            await eventually(lambda: "executes (altering table)" in world.executor.progress(key_of(r1)), within=20)
+            progress: set[str] = set()
+
+            def has_ended() -> bool:
+                progress.add(world.executor.progress(key_of(r1)))
+                return failover.done()
+
+            await eventually(has_ended, within=60)
             finished = await failover
             assert (finished.state, await rows(r1)) == (RecoveryState.SUCCEEDED, [1]), finished.error
+            assert any("executes (alter" in sentence for sentence in progress), progress
         finally:
             world.executor.stop()
 

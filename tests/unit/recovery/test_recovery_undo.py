@@ -6,17 +6,24 @@ from dataclasses import replace
 from datetime import timedelta
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
+    ChangeSource,
     Operation,
     ResetReplica,
+    SetDelay,
     SetReadOnly,
     SetSemiSync,
     StartReplica,
     StopReplica,
+    Threads,
+    apply_all,
 )
 from services.recovery.core.plan.steps import catch_up_step, drain_step, fence_step, freeze_steps, restore_steps
+from services.recovery.messages.convert import step_from_proto, step_to_proto
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import SEMI_SYNC, P, key, mariadb_replica, primary, replica
@@ -87,3 +94,23 @@ def test_last_change_of_a_server_is_undone_first_and_once() -> None:
 
 def test_dead_primary_that_never_answers_needs_no_undo() -> None:
     assert restore_steps((Step(1, StepKind.FENCE, P, state=StepState.FAILED),)) == ()
+
+
+OPERATIONS = st.one_of(
+    st.builds(SetReadOnly, st.booleans(), st.none() | st.booleans()),
+    st.builds(SetSemiSync, st.none() | st.booleans(), st.none() | st.booleans()),
+    st.builds(StopReplica, st.sampled_from([*Threads, Threads.BOTH])),
+    st.builds(StartReplica, st.sampled_from([*Threads, Threads.BOTH])),
+    st.builds(SetDelay, st.just(""), st.sampled_from([timedelta(), timedelta(hours=1)])),
+    st.builds(ChangeSource.of, st.just(replica("a").channels[0]), st.sampled_from([P, key("b")])),
+)
+
+
+@given(st.lists(OPERATIONS, max_size=8))
+def test_undo_from_the_journal_restores_the_server_after_any_operations(operations: list[Operation]) -> None:
+    without_relay_log = ChangeSource.of(replica("a").channels[0], key("c"))
+    before = apply_all((SetReadOnly(True), SetSemiSync(False, True), StartReplica(), without_relay_log), replica("a"))
+    step = step_on(before, StepKind.CHANGE, operations, reversible=True)
+    stored = step_from_proto(step_to_proto(step, journal=True))
+    assert stored == step
+    assert apply_all((*stored.operations, *stored.undo), before) == before

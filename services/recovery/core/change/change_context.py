@@ -77,12 +77,12 @@ class ChangeContext:
 
     def answering(self, key: InstanceKey) -> Instance:
         """Return an instance that responds."""
-        found = self.snapshot.instances.get(key)
-        if found is None:
+        instance = self.snapshot.instances.get(key)
+        if instance is None:
             raise Refused(ChangeRefusal.UNREACHABLE, f"{key} is not known; discover it first")
-        if silent := silence(found):
+        if silent := silence(instance):
             raise Refused(ChangeRefusal.UNREACHABLE, f"{key} {silent}")
-        return found
+        return instance
 
     def channel_of(self, instance: Instance) -> ReplicationChannel:
         """Return the named channel, or the only one."""
@@ -92,27 +92,29 @@ class ChangeContext:
         name = self.request.channel
         if name is None and len(instance.channels) == 1:
             return instance.channels[0]
-        found = next((each for each in instance.channels if each.name == name), None)
-        if found is None:
-            names = ", ".join(repr(each.name) for each in instance.channels)
+        channel = next((channel for channel in instance.channels if channel.name == name), None)
+        if channel is None:
+            names = ", ".join(repr(channel.name) for channel in instance.channels)
             raise Refused(ChangeRefusal.CHANNEL_NOT_NAMED, f"{instance.key} has the channels {names}: name one of them")
-        return found
+        return channel
 
     def replicas_of(self, key: InstanceKey) -> tuple[Instance, ...]:
         """Return the direct replicas of an instance that match the request's pattern, by endpoint."""
-        return tuple(each for each in self.snapshot.direct_replicas(key) if self.request.pattern in str(each.key))
+        return tuple(
+            replica for replica in self.snapshot.direct_replicas(key) if self.request.pattern in str(replica.key)
+        )
 
     def above(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
         """Return the direct and indirect sources of an instance, nearest first."""
-        found: dict[InstanceKey, None] = {}
+        sources: dict[InstanceKey, None] = {}
         waiting = [key]
         while waiting:
             here = self.snapshot.instances.get(waiting.pop(0))
             for source in here.sources if here is not None else ():
-                if source not in found and source != key:
-                    found[source] = None
+                if source not in sources and source != key:
+                    sources[source] = None
                     waiting.append(source)
-        return tuple(found)
+        return tuple(sources)
 
     def plan(self, steps: Iterable[Step], left_out: Iterable[LeftOut] = (), notes: Iterable[str] = ()) -> ChangePlan:
         known = self.snapshot.instances.get(self.request.instance)
@@ -140,13 +142,13 @@ def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], tuple[Instan
     """
     request, snapshot = context.request, context.snapshot
     named = [snapshot.instances[key] for key in (request.instance, request.target) if key is not None]
-    above = {source for each in named for source in context.above(each.key)}
+    above = {source for server in named for source in context.above(server.key)}
     if context.primary is not None and context.primary != request.instance:
         above.add(context.primary)
     first = {
-        each.key: each
+        server.key: server
         for one in named
-        for each in (one, *snapshot.members(one.cluster_id), *snapshot.direct_replicas(one.key))
-        if each.key not in above
+        for server in (one, *snapshot.members(one.cluster_id), *snapshot.direct_replicas(one.key))
+        if server.key not in above
     }
     return tuple(first.values()), tuple(snapshot.instances[key] for key in above if key in snapshot.instances)

@@ -74,7 +74,7 @@ def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
     """Plan to move all replicas of a source, which may be dead, below another server."""
     target = _target(context)
     source = context.request.instance
-    moved = [each for each in context.replicas_of(source) if each.key != target]
+    moved = [replica for replica in context.replicas_of(source) if replica.key != target]
     if not moved:
         raise Refused(ChangeRefusal.NO_REPLICAS, f"{source} has no replicas that could be moved below {target}")
     return _all_moved(context, moved, target, source)
@@ -83,7 +83,7 @@ def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
 def plan_take_siblings(context: ChangeContext) -> ChangePlan:
     replica = context.instance
     source = context.channel_of(replica).source
-    siblings = [each for each in context.replicas_of(source) if each.key != replica.key]
+    siblings = [other for other in context.replicas_of(source) if other.key != replica.key]
     if not siblings:
         raise Refused(ChangeRefusal.NO_REPLICAS, f"{replica.key} has no siblings below {source}")
     return _all_moved(context, siblings, replica.key, source)
@@ -125,14 +125,14 @@ def _all_moved(
 
 
 def _by_channel(context: ChangeContext, replica: Instance, source: InstanceKey) -> ChangeContext:
-    name = next((each.name for each in replica.channels if each.source == source), None)
+    name = next((channel.name for channel in replica.channels if channel.source == source), None)
     return replace(context, request=replace(context.request, channel=name))
 
 
 def _notes(replicas: Sequence[Instance]) -> list[str]:
     stopped = [
-        str(each.key) for each in replicas if not any(was_running(channel) for channel in each.channels)
-    ]  # fmt: skip
+        str(replica.key) for replica in replicas if not any(was_running(channel) for channel in replica.channels)
+    ]
     return [f"replication of {', '.join(stopped)} is stopped, and will be started"] if stopped else []
 
 

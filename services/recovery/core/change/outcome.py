@@ -18,8 +18,8 @@ _TRIES: Final = 2
 
 def _attempts(steps: Sequence[Step], planned: Step, *kinds: StepKind) -> list[Step]:
     """Return the attempts at a planned step; one that a leadership transfer prevented does not count."""
-    own = (each for each in steps if each.planned == planned.number and each.kind in kinds)
-    return [each for each in own if each.state is not StepState.SKIPPED]
+    own = (step for step in steps if step.planned == planned.number and step.kind in kinds)
+    return [step for step in own if step.state is not StepState.SKIPPED]
 
 
 def last_attempt(steps: Sequence[Step], planned: Step) -> Step | None:
@@ -81,7 +81,7 @@ def has_succeeded(lane: Sequence[Step], steps: Sequence[Step]) -> bool:
 
 def has_no_effect(planned: Sequence[Step], steps: Sequence[Step]) -> bool:
     """Return whether certainly no server is different than before these planned steps."""
-    return all(end is None or _left_nothing(end) for end in (last_attempt(steps, each) for each in planned))
+    return all(end is None or _left_nothing(end) for end in (last_attempt(steps, step) for step in planned))
 
 
 def _left_nothing(end: Step) -> bool:
@@ -93,7 +93,7 @@ def _left_nothing(end: Step) -> bool:
 def problems(lanes: Sequence[Sequence[Step]], steps: Sequence[Step]) -> Iterator[str]:
     """Yield the error of each failed lane, in one sentence."""
     for lane in lanes:
-        wrong = [each for planned in lane for each in _attempts(steps, planned, StepKind.CHANGE) if each.error]
+        wrong = [step for planned in lane for step in _attempts(steps, planned, StepKind.CHANGE) if step.error]
         if wrong and not has_succeeded(lane, steps):
             clean = has_no_effect(lane, steps)
             left = "nothing was changed" if clean else "its steps list the statements that remain"

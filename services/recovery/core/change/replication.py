@@ -228,7 +228,7 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
 
 def _source_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
     needed = instance.semi_sync.wait_for_replica_count or 1
-    ackers = [each for each in context.snapshot.direct_replicas(instance.key) if _acknowledges(each)]
+    ackers = [replica for replica in context.snapshot.direct_replicas(instance.key) if _acknowledges(replica)]
     if on and len(ackers) < needed:
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
@@ -245,9 +245,10 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
             continue
         needed = source.semi_sync.wait_for_replica_count or 1
         others = [
-            each for each in context.snapshot.direct_replicas(source.key)
-            if each.key != instance.key and _acknowledges(each)
-        ]  # fmt: skip
+            replica
+            for replica in context.snapshot.direct_replicas(source.key)
+            if replica.key != instance.key and _acknowledges(replica)
+        ]
         if len(others) < needed:
             raise Refused(
                 ChangeRefusal.TOO_FEW_ACKNOWLEDGE,

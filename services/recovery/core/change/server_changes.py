@@ -30,7 +30,7 @@ def plan_purge(context: ChangeContext) -> ChangePlan:
     logs = context.details.binary_logs
     if not logs:
         raise Refused(ChangeRefusal.UNSUPPORTED, f"{instance.key} has no binary logs, or does not list them")
-    needed = [_needed(context, instance, each) for each in _readers(context, instance)]
+    needed = [_needed(context, instance, replica) for replica in _readers(context, instance)]
     asked = context.request.oldest_log
     if asked and asked not in logs:
         raise Refused(ChangeRefusal.UNKNOWN_LOG, f"{instance.key} has no binary log {asked}: {logs[0]} to {logs[-1]}")
@@ -56,16 +56,16 @@ def _order(position: BinlogPosition) -> tuple[int, str]:
 
 def _readers(context: ChangeContext, instance: Instance) -> list[Instance]:
     """Return all replicas that read an instance's binary log, including detached ones, by their channels."""
-    everybody = context.snapshot.instances.values()
-    found = [each for each in everybody if any(_names(channel.source, instance.key) for channel in each.channels)]
-    known = {each.key for each in found}
-    strangers = [key for key in instance.reported_replicas if key not in known]
-    if strangers:
+    servers = context.snapshot.instances.values()
+    readers = [server for server in servers if any(_names(channel.source, instance.key) for channel in server.channels)]
+    known = {replica.key for replica in readers}
+    unknown = [key for key in instance.reported_replicas if key not in known]
+    if unknown:
         raise Refused(
             ChangeRefusal.LOG_NEEDED,
-            f"{strangers[0]} replicates from {instance.key} and is not known: discover it first",
+            f"{unknown[0]} replicates from {instance.key} and is not known: discover it first",
         )
-    return sorted(found, key=lambda each: each.key)
+    return sorted(readers, key=lambda replica: replica.key)
 
 
 def _names(source: InstanceKey, key: InstanceKey) -> bool:
@@ -75,7 +75,7 @@ def _names(source: InstanceKey, key: InstanceKey) -> bool:
 def _needed(context: ChangeContext, instance: Instance, replica: Instance) -> tuple[Instance, str]:
     """Return the oldest binary log that a replica needs: that of its applied position; relay logs may be lost."""
     replica = _answering(context, instance, replica)
-    channel = next(each for each in replica.channels if _names(each.source, instance.key))
+    channel = next(channel for channel in replica.channels if _names(channel.source, instance.key))
     if channel.executed_position is None:
         raise Refused(ChangeRefusal.LOG_NEEDED, f"the applied position of {replica.key} is not known")
     return replica, channel.executed_position.file

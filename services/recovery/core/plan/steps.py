@@ -86,7 +86,7 @@ def lock_out_step(failed: Instance) -> Step:
 
 
 def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:
-    return tuple(Step(0, StepKind.PREFLIGHT, each.key) for each in (primary, *replicas))
+    return tuple(Step(0, StepKind.PREFLIGHT, server.key) for server in (primary, *replicas))
 
 
 def block_step(primary: Instance) -> Step:
@@ -136,7 +136,7 @@ def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Ste
 
     For a surviving descendant the statements name its dead source: see `descendants`.
     """
-    return tuple(_freeze_step(each, failed) for each in replicas if each.reading.last_check_valid)
+    return tuple(_freeze_step(replica, failed) for replica in replicas if replica.reading.last_check_valid)
 
 
 def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:
@@ -174,7 +174,9 @@ def promote_step(chosen: Instance, failed: Instance, interim: InstanceKey | None
     if chosen.key not in failed.sources:
         return step_on(chosen, StepKind.PROMOTE, statements.promote(chosen), undo=statements.undo_promote(chosen))
     if interim is not None:
-        channels = (each.from_source(interim) if each.source == failed.key else each for each in chosen.channels)
+        channels = (
+            channel.from_source(interim) if channel.source == failed.key else channel for channel in chosen.channels
+        )
         chosen = replace(chosen, channels=tuple(channels))
     writable = () if chosen.read_only is False and not chosen.super_read_only else (SetReadOnly(False),)
     operations = (*writable, *statements.restore_pair(chosen, failed.key))
@@ -195,7 +197,7 @@ def lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPo
 
     A replica that has not applied its relay log keeps it, and is not detached: see `salvage`.
     """
-    for replica in sorted(lost, key=lambda each: each.key):
+    for replica in sorted(lost, key=lambda replica: replica.key):
         yield Step(0, StepKind.DOWNTIME, replica.key)
         if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:
             outcome = kept(replica, failed)

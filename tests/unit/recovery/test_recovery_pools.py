@@ -25,7 +25,7 @@ from tests.support.recovery.topologies import READ, RECOVERY, P, primary
 
 
 async def test_copies_that_take_hours_keep_no_other_server_waiting() -> None:
-    executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("u", "p"), server_lane=1))
+    executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("u", "p"), server_threads=1))
     slot = executor._slot(P)
     slot.lock.acquire()  # As if the copy were being made.
     command = Command(Step(1, StepKind.CLONE, P, source=InstanceKey("a", 3306)), RECOVERY, primary())
@@ -48,7 +48,7 @@ async def test_copies_that_take_hours_keep_no_other_server_waiting() -> None:
 async def test_many_slow_replicas_of_one_primary_keep_no_other_cluster_waiting() -> None:
     limit = timedelta(seconds=20)
     patient = ConnectionSettings("u", "p", connect_timeout=limit, read_timeout=limit)
-    executor = MysqlExecutor(ExecutorSettings(patient, server_lane=2))
+    executor = MysqlExecutor(ExecutorSettings(patient, server_threads=2))
     with contextlib.ExitStack() as stack:
         ports = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(3)]
         slow = [primary(key=InstanceKey("127.0.0.1", port)) for port in ports]
@@ -101,5 +101,5 @@ async def test_session_that_stood_by_too_late_is_closed() -> None:
         await eventually(lambda: bool(made), within=10)
         standing.stop()
         stopped.set()
-        await eventually(lambda: not any(each.name.startswith("standing") for each in threading.enumerate()), within=10)
+        await eventually(lambda: not any(each.name.startswith("idle") for each in threading.enumerate()), within=10)
         assert (server.connections, made[0].is_open) == (1, False)
