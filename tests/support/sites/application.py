@@ -21,6 +21,8 @@ from tests.support.sites.server import PORT, SQL_ERRORS, connect
 LOCAL_PROXY: Final = "127.0.0.1"
 
 _PAUSE_S: Final = 1 / 15
+_DIRECT_RETRY_S: Final = 0.25
+"""A former primary refuses the direct application for a whole round, and each attempt costs a TLS handshake."""
 _TIMEOUT_S: Final = 15.0
 """Longer than the default timeout of semi-synchronous replication, so that late acknowledgements arrive."""
 
@@ -70,7 +72,7 @@ class Application:
         self._thread.join()
 
     def _run(self) -> None:
-        while not self._closed.wait(_PAUSE_S):
+        while not self._closed.wait(_PAUSE_S if self.address == LOCAL_PROXY else _DIRECT_RETRY_S):
             with contextlib.suppress(*SQL_ERRORS):
                 self._write(self.address)
 
@@ -85,18 +87,20 @@ class Application:
                 self._closed.wait(_PAUSE_S)
 
 
-def with_slower_checks(configuration: str) -> str:
-    """Return a configuration of HAProxy for one cluster with longer check intervals, and without the port for reads.
+def with_cheaper_checks(configuration: str) -> str:
+    """Return a configuration of HAProxy for one cluster with fewer checks and handshakes, and no port for reads.
 
-    Every check is a TLS handshake. When all hosts share two busy cores, handshakes exceed the generated timeouts and
-    are repeated at once, which keeps the gateways saturated.
+    As generated, every check is a TLS handshake. When all hosts share two busy cores, handshakes time out and are
+    repeated at once, which keeps the gateways saturated.
     """
-    for generated, slower in (
+    for generated, cheaper in (
         ("timeout connect 200ms", "timeout connect 1s"),
         ("inter 500ms fastinter 100ms", "inter 2s"),
         ("inter 20ms", "inter 200ms"),
+        ("option httpclose", "option http-keep-alive"),
+        ("http-reuse never", "http-reuse always"),
     ):
-        configuration = configuration.replace(generated, slower)
+        configuration = configuration.replace(generated, cheaper)
     return re.split(r"(?m)^frontend \S+_read$", configuration)[0]
 
 

@@ -21,7 +21,7 @@ from tests.support.lab.distribution import find_distribution
 from tests.support.lab.errors import MissingPrerequisite
 from tests.support.lab.template import find_template
 from tests.support.lab.topology import InstanceSpec
-from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy, with_slower_checks
+from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy, with_cheaper_checks
 from tests.support.sites.disk import Disk
 from tests.support.sites.network import SITES, Host, Network, address
 from tests.support.sites.node import CLUSTER, SERVICE_USER, Api, Node, NodeUnavailable, node_address, node_environment
@@ -200,7 +200,7 @@ class Sites:
         self._routed_count = len(self.servers)
         tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
         configuration = await self.require(f"routing haproxy {CLUSTER} {tls}")
-        (self._etc / "haproxy.cfg").write_text(with_slower_checks(configuration))
+        (self._etc / "haproxy.cfg").write_text(with_cheaper_checks(configuration))
         for proxy in self.proxies:
             proxy.kill()
             proxy.start()
