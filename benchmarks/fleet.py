@@ -39,7 +39,7 @@ from benchmarks.report import progress, report, report_value
 from benchmarks.wire_fleet import CENTER_PATTERN, PORT, layout
 from services.ctl.output import all_pages
 from services.gateway.metrics import metrics_of
-from services.recovery.protection import PERIOD_S
+from services.recovery.integrations.protection_metrics import PERIOD_S
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
 from tests.support.lab.packet_loss import NetworkLoss

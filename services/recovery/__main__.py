@@ -15,29 +15,39 @@ from typing import Final, TypeVar
 from primacy.recovery.v1 import notification_pb2_grpc, recovery_pb2_grpc, topology_pb2_grpc
 
 from services.recovery.app import RecoveryApp
-from services.recovery.audit import AuditFile, StopNotes, log_stop
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.downtimes import LostDowntimes
+from services.recovery.clients.feeds import Feeds
+from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.core.hooks import NO_HOOKS, Hooks
 from services.recovery.core.model.plan import FailoverPlan
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.notifications import Notification, Target, current_events, example, parse_targets
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.hooks.caller import HookCaller
-from services.recovery.hooks.reading import read_hooks
-from services.recovery.messages.convert_requests import replaced_policy
-from services.recovery.node import RecoveryNode
-from services.recovery.node_state import NodeState
-from services.recovery.notifier import Notifier
-from services.recovery.policy import Policies
-from services.recovery.ports import SideEffectHandler, SideEffectHandlers
-from services.recovery.protection import ProtectionWatch
-from services.recovery.publish.etcd import EtcdAccount
-from services.recovery.publish.proxysql import ProxysqlAccount, ProxysqlPublisher, ProxysqlServer, wanted_writers
-from services.recovery.publish.stores import (
+from services.recovery.integrations.hooks.caller import HookCaller
+from services.recovery.integrations.hooks.configuration_file import read_hooks
+from services.recovery.integrations.notifications.alarms_and_audit import Alarms, AuditedMessages
+from services.recovery.integrations.notifications.messages import (
+    Notification,
+    Target,
+    current_events,
+    example,
+    parse_targets,
+)
+from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.protection_metrics import ProtectionWatch
+from services.recovery.integrations.publish.etcd import EtcdAccount
+from services.recovery.integrations.publish.proxysql import (
+    ProxysqlAccount,
+    ProxysqlPublisher,
+    ProxysqlServer,
+    wanted_writers,
+)
+from services.recovery.integrations.publish.stores import (
     StoreAccess,
     StorePublisher,
     Stores,
@@ -45,7 +55,13 @@ from services.recovery.publish.stores import (
     system_resolver,
     wanted_of,
 )
-from services.recovery.reporter import Reporter, SideEffectMetrics, make_gauges
+from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
+from services.recovery.messages.convert_requests import replaced_policy
+from services.recovery.node.audit import AuditFile, StopNotes, log_stop
+from services.recovery.node.node import RecoveryNode
+from services.recovery.node.policy import Policies
+from services.recovery.node.state import NodeState
+from services.recovery.ports import SideEffectHandler, SideEffectHandlers
 from services.recovery.server import (
     ERROR_DOMAIN,
     ERRORS,
@@ -59,11 +75,6 @@ from services.recovery.server import (
     topology_servicer,
 )
 from services.recovery.settings import RecoverySettings
-from services.recovery.wire.consensus_client import ConsensusClient
-from services.recovery.wire.downtimes import LostDowntimes
-from services.recovery.wire.feeds import Feeds
-from services.recovery.wire.lease_holder import LeaseChecks, LeaseHolder, Presence
-from services.recovery.wire.people import Alarms, AuditedMessages
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.forwarding import ForwardInterceptor

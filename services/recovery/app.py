@@ -16,7 +16,6 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NoReturn
 
-from services.recovery.blockers import Blockers
 from services.recovery.core.directory import (
     UnpublishedNotes,
     found_primaries,
@@ -36,14 +35,15 @@ from services.recovery.core.gates.gates import gate_ahead, passed_gates
 from services.recovery.core.gates.registry_gates import GateContext, policy_lines
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState, PublishedPrimary
 from services.recovery.core.model.recovery import Record
-from services.recovery.detection_hooks import DetectionHooks
-from services.recovery.former_primaries import FormerPrimaries, FormerPrimaryWatcher
-from services.recovery.new_recoveries import recovery_of_finding
-from services.recovery.node import RecoveryNode
-from services.recovery.node_state import RecoveryQueries
-from services.recovery.policy import OperatorActions
-from services.recovery.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
-from services.recovery.requests import Requests
+from services.recovery.node.node import RecoveryNode
+from services.recovery.node.policy import OperatorActions
+from services.recovery.node.state import RecoveryQueries
+from services.recovery.use_cases.blockers import Blockers
+from services.recovery.use_cases.detection_hooks import DetectionHooks
+from services.recovery.use_cases.former_primaries import FormerPrimaries, FormerPrimaryWatcher
+from services.recovery.use_cases.new_recoveries import recovery_of_finding
+from services.recovery.use_cases.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
+from services.recovery.use_cases.requests import Requests
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 

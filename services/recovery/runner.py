@@ -33,8 +33,8 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.procedures.machine import Actions, RecoveryMachine
-from services.recovery.current_readings import CurrentReadings
-from services.recovery.node import RecoveryNode
+from services.recovery.node.current_readings import CurrentReadings
+from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import SteadyClock, boottime_ns
 from services.shared.runtime.errors import DomainError, StaleFencingToken

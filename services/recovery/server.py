@@ -24,9 +24,9 @@ from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, InMaintenance
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.notifications import Target
+from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
-from services.recovery.requests import Requests
+from services.recovery.use_cases.requests import Requests
 from services.shared.registry.policy import policy_to_proto
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now

@@ -9,7 +9,7 @@ from typing import Annotated, Self
 from pydantic import BeforeValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from services.recovery.core.announcements import StoreAddress
+from services.recovery.core.key_value_entries import StoreAddress
 from services.recovery.core.proxysql import WriterHostgroup
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode

@@ -20,7 +20,7 @@ from services.recovery.core.model.finding import Finding, PublishedPrimary
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.situation import instance_of
+from services.recovery.core.situation import instance_of
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster, is_endpoint
 from services.shared.topology.key import InstanceKey

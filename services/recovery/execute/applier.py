@@ -18,14 +18,14 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import ApplierCommand, ApplierResult, StepResult
 from services.recovery.core.model.recovery import Landmark
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
 )
-from services.recovery.core.plan.positions import applied_all, by_position, channel_from
+from services.recovery.core.positions import applied_all, by_position, channel_from
 from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.queries import changes_data, end_of_log, read_server
 from services.recovery.execute.session import FencedSession
@@ -68,11 +68,11 @@ def with_checkpoint(
         return state
     if not work.session.query(_IDLE.format(channel=literal(channel.name)))[0]:
         return state
-    work.send(statements.stop_applying(state, source))
+    work.send(sequences.stop_applying(state, source))
     stopped = work.read()
     if not is_there(stopped):
         with suppress(StepFailed):
-            work.send_all(statements.apply_received(state, source))
+            work.send_all(sequences.apply_received(state, source))
     return stopped
 
 
@@ -169,12 +169,12 @@ def without_partial_transaction(work: AnyWork, state: Instance, source: Instance
     alone = _stop_at_partial_transaction(work, channel.name)
     if alone is None:
         return state
-    work.send(statements.stop_applying(state, source))
+    work.send(sequences.stop_applying(state, source))
     stands = channel_from(work.read(), source)
     if alone and stands is not None and stands.executed_position is not None:
         work.send(ChangeSource.of(stands, source, stands.executed_position))
     with suppress(StepFailed):
-        work.send_all(statements.apply_received(state, source))
+        work.send_all(sequences.apply_received(state, source))
     return work.read()
 
 

@@ -28,8 +28,8 @@ from services.recovery.core.operations import (
     WaitForTransactions,
     channel_named,
 )
-from services.recovery.core.plan.positions import applied_all
-from services.recovery.core.plan.replicate_from import changed_settings
+from services.recovery.core.positions import applied_all
+from services.recovery.core.replicate_from import changed_settings
 from services.recovery.execute.applier import has_reached
 from services.recovery.execute.queries import Credentials, end_of_log, read_server, read_settings
 from services.recovery.execute.replicas import await_replicating

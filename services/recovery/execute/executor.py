@@ -33,16 +33,16 @@ from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.operations import sql_of
-from services.recovery.core.plan.positions import by_position
-from services.recovery.core.plan.situation import unreadable
+from services.recovery.core.positions import by_position
+from services.recovery.core.situation import unreadable
 from services.recovery.execute import switchover
 from services.recovery.execute.applier import drain_relay_log
 from services.recovery.execute.change import change, read_details
 from services.recovery.execute.commits import why_no_commits
+from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
 from services.recovery.execute.queries import is_as_started, read_semi_sync, read_server, read_settings
 from services.recovery.execute.rejoin import attach, clone
 from services.recovery.execute.replicas import freeze, send_all
-from services.recovery.execute.roles import detach, make_writable, promote, semi_sync
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import StepFailed, Work, describe, what_differs

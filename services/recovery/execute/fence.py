@@ -23,7 +23,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
@@ -64,7 +64,7 @@ _CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
 def fence(work: AnyWork) -> StepResult:
     """Make a former primary read-only, kill application sessions, and read the server."""
     # Not the operations of the step: the flavor of a server that was never read is known only now.
-    operations, killed = statements.make_read_only(work.instance), 0
+    operations, killed = sequences.make_read_only(work.instance), 0
     if SetOfflineMode(False) not in operations and _is_locked(work):
         operations += (SetOfflineMode(False),)
     try:

@@ -6,14 +6,14 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import AttachCommand, StepResult
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import Clone, Operations, PersistReadOnly, SetReadOnly
-from services.recovery.core.plan.positions import executed, missing, purged
+from services.recovery.core.positions import executed, missing, purged
+from services.recovery.execute.promotion import disable_wait
 from services.recovery.execute.queries import ReplicationAccount, read_server
 from services.recovery.execute.replicas import await_connected
-from services.recovery.execute.roles import disable_wait
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
 from services.recovery.execute.switchover import copied_channel
@@ -51,13 +51,13 @@ def _set_source(work: Work[AttachCommand], state: Instance, source: InstanceKey,
     """Configure and start the channel of an instance; `after`: the operations that follow."""
     if state.channels:
         by_gtid = replace(state, channels=tuple(replace(channel, gtid_positioning=True) for channel in state.channels))
-        work.send_all(statements.repoint(by_gtid, state.channels[0].source, source), after)
+        work.send_all(sequences.repoint(by_gtid, state.channels[0].source, source), after)
         return
     like, account = _channel_like(work, source)
     if like is None or account is None:
         problem = "no channel or replication account to copy is known: set replication_user or credentials_query"
         raise StepFailed(problem, work.command.step.operations)
-    work.send_all(statements.attach(state, source, like), after, account.password)
+    work.send_all(sequences.attach(state, source, like), after, account.password)
 
 
 def _channel_like(

@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import ApplierCommand, FreezeCommand, StepResult
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
@@ -23,8 +23,8 @@ from services.recovery.core.operations import (
     StopReplica,
     Threads,
 )
-from services.recovery.core.plan.positions import applied_all, by_position, channel_from, received, received_position
-from services.recovery.core.plan.replicate_from import changed_settings
+from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
+from services.recovery.core.replicate_from import changed_settings
 from services.recovery.execute.applier import (
     await_position,
     end_waiting_appliers,
@@ -62,10 +62,10 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
     # From the new reading: the statement must repeat the current heartbeat period, or it resets it.
-    stop, change, start = statements.repoint(state, source, successor)
+    stop, change, start = sequences.repoint(state, source, successor)
     try:
         if channel is not None:
-            work.send_all(statements.stop_and_start(state, channel)[1:])
+            work.send_all(sequences.stop_and_start(state, channel)[1:])
         elif change.needs_position:
             _repoint_from_landmark(work, stop, change, start)
         else:
@@ -114,7 +114,7 @@ def _repoint_from_landmark(
     await_position(
         work, lambda replica: not _receives(replica, source) or has_reached(replica, source, landmark.failed)
     )
-    work.send_all(statements.stop_receiving(work.instance, source), (stop, *others))
+    work.send_all(sequences.stop_receiving(work.instance, source), (stop, *others))
     await_position(work, lambda replica: applied_all(replica, source) is True)
     work.send_all((stop,), others)
     if not is_exactly_at(work, work.read(), source, landmark.failed):
@@ -203,7 +203,7 @@ def _stopped(work: Work[FreezeCommand], state: Instance) -> Instance:
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
-    (stop,) = statements.freeze(state, source)
+    (stop,) = sequences.freeze(state, source)
     for _ in range(_STOPS):
         with work.attempt(stop):
             ended = work.send_or_leave(stop)

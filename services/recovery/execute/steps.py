@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final, Generic, TypeVar
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import (
     ApplierCommand,
     ApplierResult,
@@ -33,7 +33,7 @@ from services.recovery.core.operations import (
     Threads,
     sql_of,
 )
-from services.recovery.core.plan.positions import applied_all, channel_from, executed, missing, received, unapplied
+from services.recovery.core.positions import applied_all, channel_from, executed, missing, received, unapplied
 from services.recovery.execute.queries import (
     Credentials,
     applier_activity,
@@ -277,7 +277,7 @@ def catch_up(work: Work[ApplierCommand]) -> StepResult:
         return _applied(work, f"it has all transactions of {interim}", state)
     channel = channel_from(state, interim)
     if channel is None or not channel.replicating:
-        work.send_all(statements.catch_up(state, work.command.source, interim))
+        work.send_all(sequences.catch_up(state, work.command.source, interim))
     return _await_applied(work, work.read(), target, interim)
 
 

@@ -24,7 +24,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import (
     ApplierCommand,
     ApplierResult,
@@ -45,7 +45,7 @@ from services.recovery.core.operations import (
     SetSemiSync,
     StartReplica,
 )
-from services.recovery.core.plan.positions import by_position, channel_from, executed, missing
+from services.recovery.core.positions import by_position, channel_from, executed, missing
 from services.recovery.execute.applier import catch_up_by_position, reaches
 from services.recovery.execute.fence import fence, force_read_only
 from services.recovery.execute.queries import (
@@ -353,8 +353,8 @@ def demote(work: AnyWork) -> StepResult:
         if like is None or account is None:
             outcome = f"no channel or replication account to copy is known: it has no channel from {successor}"
         else:
-            work.send_all(statements.drop_left_over(state))
-            change = statements.demote(state, successor, like, account.user)
+            work.send_all(sequences.drop_left_over(state))
+            change = sequences.demote(state, successor, like, account.user)
             work.send(change, password=account.password)
     return work.done(outcome)
 
@@ -404,7 +404,7 @@ def _place(work: Work[ApplierCommand]) -> None:
     state = read_settings(work.session, work.read())
     channel = channel_from(state, successor)
     begins = channel.read_position if channel is not None else None
-    if landmark is None or channel is None or begins is None or begins.file != statements.NOT_YET_KNOWN.file:
+    if landmark is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
         return
     planned = (ChangeSource.of(channel, successor, landmark.successor),)
     end = end_of_log(work.session)

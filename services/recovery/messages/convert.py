@@ -37,7 +37,7 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import Operation, Wait
-from services.recovery.policy import EffectiveState
+from services.recovery.node.policy import EffectiveState
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
 from services.shared.registry.observers import Observation, Observer, ObserverStanding

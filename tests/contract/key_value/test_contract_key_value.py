@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from services.recovery.core.announcements import StoreAddress, StoredEntries, Write
-from services.recovery.publish.ports import KeyValueStore, StoreUnavailable
-from services.recovery.publish.stores import StoreAccess, open_store
+from services.recovery.core.key_value_entries import StoreAddress, StoredEntries, Write
+from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
+from services.recovery.integrations.publish.stores import StoreAccess, open_store
 from tests.support.eventually import eventually
 from tests.support.lab.stores import KINDS, StoreServer
 from tests.support.recovery.stores import FakeStore

@@ -13,10 +13,10 @@ from typing import Any, Final
 import grpc
 import pytest
 
-from services.recovery.core.announcements import StoreAddress, Write
-from services.recovery.publish.etcd import EtcdAccount, message_class
-from services.recovery.publish.ports import KeyValueStore, StoreUnavailable
-from services.recovery.publish.stores import StoreAccess, open_store
+from services.recovery.core.key_value_entries import StoreAddress, Write
+from services.recovery.integrations.publish.etcd import EtcdAccount, message_class
+from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable
+from services.recovery.integrations.publish.stores import StoreAccess, open_store
 from tests.support.certificates import Authority, Certificate
 from tests.support.eventually import eventually
 from tests.support.lab.stores import KINDS, StoreKind, StoreServer

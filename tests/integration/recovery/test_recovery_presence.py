@@ -7,8 +7,8 @@ from pathlib import Path
 
 from primacy.consensus.v1 import consensus_pb2 as pb
 
-from services.recovery.wire.consensus_client import ConsensusClient
-from services.recovery.wire.lease_holder import Presence
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.lease_holder import Presence
 from tests.support.consensus_group import consensus_group, health, new_id
 from tests.support.eventually import eventually
 

@@ -13,15 +13,15 @@ import pytest_asyncio
 from primacy.consensus.v1 import registry_pb2
 
 from services.recovery.app import RecoveryApp
-from services.recovery.audit import StopNotes
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.feeds import Feeds
+from services.recovery.clients.lease_holder import LeaseHolder
 from services.recovery.core.model.errors import PolicyContradiction, RecoveryUnknown
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import InterruptedStep, RecoverySelection
 from services.recovery.core.model.step import RecoveryState
-from services.recovery.node_state import NodeState
-from services.recovery.wire.consensus_client import ConsensusClient
-from services.recovery.wire.feeds import Feeds
-from services.recovery.wire.lease_holder import LeaseHolder
+from services.recovery.node.audit import StopNotes
+from services.recovery.node.state import NodeState
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import boot_id, boottime_ns

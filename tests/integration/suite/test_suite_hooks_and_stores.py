@@ -15,9 +15,9 @@ import grpc
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.announcements import StoreAddress, Write
-from services.recovery.publish.ports import KeyValueStore
-from services.recovery.publish.stores import StoreAccess, open_store
+from services.recovery.core.key_value_entries import StoreAddress, Write
+from services.recovery.integrations.publish.ports import KeyValueStore
+from services.recovery.integrations.publish.stores import StoreAccess, open_store
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.stores import KINDS, StoreServer

@@ -12,7 +12,7 @@ from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRe
 from services.recovery.core.model.finding import ConsensusLeader, PublishedPrimary
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.queries import Credentials
-from services.recovery.node_state import NodeState
+from services.recovery.node.state import NodeState
 from services.shared.registry.items import Registry
 from tests.support.lab import Fleet, LabInstance
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node

@@ -9,16 +9,16 @@ from datetime import UTC, datetime, timedelta
 
 from primacy.consensus.v1 import registry_pb2
 
-from services.recovery.audit import Audit
 from services.recovery.core.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.node import RecoveryNode
-from services.recovery.node_state import NodeState
-from services.recovery.policy import Policies
+from services.recovery.node.audit import Audit
+from services.recovery.node.node import RecoveryNode
+from services.recovery.node.policy import Policies
+from services.recovery.node.state import NodeState
 from services.recovery.ports import (
     Consensus,
     Executor,

@@ -20,7 +20,7 @@ from services.recovery.core.commands import (
 from services.recovery.core.model.recovery import Landmark
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import ChangeSource, StartReplica, apply_all
-from services.recovery.core.plan.positions import received, received_position
+from services.recovery.core.positions import received, received_position
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -14,6 +14,7 @@ import pytest
 
 from services.discovery.core.observe import server_settings
 from services.discovery.core.statements import SELECT_IDLE_EVENTS
+from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.errors import LeaseLost
@@ -24,10 +25,9 @@ from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.node_state import NodeState
-from services.recovery.policy import Policies
+from services.recovery.node.policy import Policies
+from services.recovery.node.state import NodeState
 from services.recovery.runner import RecoveryRunner
-from services.recovery.wire.downtimes import LostDowntimes
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -15,9 +15,9 @@ from services.consensus.core.state.commands import Command, GrantLease
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.server import DOMAIN, ERRORS
 from services.consensus.transport.forward import MethodTable
+from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.core.model.recovery import Record
 from services.recovery.messages.convert import record_from_proto
-from services.recovery.wire.consensus_client import ConsensusClient
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.status import to_status
 from tests.support.machine_script import Script

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from services.recovery.core.announcements import TOKEN, StoredEntries, Write
-from services.recovery.publish.ports import StoreUnavailable
+from services.recovery.core.key_value_entries import TOKEN, StoredEntries, Write
+from services.recovery.integrations.publish.ports import StoreUnavailable
 
 
 class FakeStore:

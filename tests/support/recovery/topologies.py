@@ -11,8 +11,8 @@ from typing import Any, Final
 from services.recovery.core.model.plan import FailoverPlan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.procedures.dry_run import plan
+from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

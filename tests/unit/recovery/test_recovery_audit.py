@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from services.recovery.audit import AuditFile
 from services.recovery.core.model.recovery import InterruptedStep
+from services.recovery.node.audit import AuditFile
 
 STOP = InterruptedStep(
     "r1", 7, 3, "fence", "db1:3306", "SET GLOBAL read_only = ON", "the lease was lost", datetime.now(UTC)

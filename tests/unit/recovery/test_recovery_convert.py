@@ -23,9 +23,9 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.plan.failover import plan_failover
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.procedures import dry_run
 from services.recovery.core.procedures.machine import RecoveryMachine
+from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import (
     finding_from_proto,
     record_from_proto,

@@ -13,8 +13,8 @@ from services.recovery.core.hooks import HookCall, HookFacts, HookPoint, Hooks
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.failover import FENCERS_HOLD
-from services.recovery.hooks.caller import event_to_proto
-from services.recovery.hooks.reading import read_hooks
+from services.recovery.integrations.hooks.caller import event_to_proto
+from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.shared.registry.items import Scope
 from services.shared.topology.snapshot_file import SnapshotFileError
 from tests.support.eventually import eventually

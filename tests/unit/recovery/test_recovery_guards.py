@@ -11,7 +11,6 @@ import pytest
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
@@ -20,7 +19,8 @@ from services.recovery.core.safety.no_avoidable_loss import (
     why_wait_for_replicas,
 )
 from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_second_writer
-from services.recovery.core.statements import NOT_YET_KNOWN
+from services.recovery.core.sequences import NOT_YET_KNOWN
+from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance

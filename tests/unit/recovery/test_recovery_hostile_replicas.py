@@ -14,16 +14,16 @@ from typing import Any, TypeVar
 
 import pytest
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import Command, PromoteResult
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.operations import EnableEvent, SetReadOnly
 from services.recovery.execute.executor import MysqlExecutor
+from services.recovery.execute.promotion import promote
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.rejoin import clone
-from services.recovery.execute.roles import promote
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.steps import Work
@@ -187,7 +187,7 @@ def test_server_that_copies_another_one_gets_the_password_of_the_account_for_tha
         session.open()
         instance = replace(replica("a"), key=server.key)
         command = Command(
-            Step(1, StepKind.CLONE, server.key, statements.clone(donor.key), source=donor.key), RECOVERY, instance
+            Step(1, StepKind.CLONE, server.key, sequences.clone(donor.key), source=donor.key), RECOVERY, instance
         )
         credentials = Credentials(cloning=ReplicationAccount("copier", "little"))
         assert clone(_work(command, session, credentials)).state is StepState.FAILED

@@ -13,8 +13,8 @@ import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
-from services.recovery.wire.consensus_client import ConsensusClient
-from services.recovery.wire.lease_holder import LeaseChecks, LeaseHolder
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder
 from services.shared.runtime.clock import boottime_ns
 from tests.support.eventually import eventually
 

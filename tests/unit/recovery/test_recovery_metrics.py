@@ -8,7 +8,7 @@ from services.recovery.core.commands import Command
 from services.recovery.core.hooks import HookCall, HookFacts, HookOutcome, HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.reporter import SideEffectMetrics, make_gauges
+from services.recovery.integrations.reporter import SideEffectMetrics, make_gauges
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.telemetry import Metrics
 from tests.support.recovery.fakes import FakeLease

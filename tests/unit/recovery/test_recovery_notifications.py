@@ -11,7 +11,9 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import PhaseTiming, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.notifications import (
+from services.recovery.core.operations import SetReadOnly
+from services.recovery.core.trace import trace_headers, trace_ids, trace_of
+from services.recovery.integrations.notifications.messages import (
     Alarm,
     Notification,
     Severity,
@@ -21,8 +23,6 @@ from services.recovery.core.notifications import (
     of_recovery,
     parse_targets,
 )
-from services.recovery.core.operations import SetReadOnly
-from services.recovery.core.trace import trace_headers, trace_ids, trace_of
 from services.shared.topology.key import InstanceKey
 
 START = datetime(2026, 12, 24, 3, 0, 0, tzinfo=UTC)

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
-from services.recovery.core.notifications import Notification, Severity, Target
-from services.recovery.notifier import Notifier
+from services.recovery.integrations.notifications.messages import Notification, Severity, Target
+from services.recovery.integrations.notifications.notifier import Notifier
 from tests.support.eventually import eventually
 
 EVENT = Notification(Severity.CRITICAL, "shop", "db1 has failed", ("what to do",), "r-1", datetime.now(UTC))

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.positions import missing, union_all
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.positions import missing, union_all
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState

@@ -13,8 +13,8 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.semi_sync import acknowledges_at_start
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from services.shared.topology.server import SemiSync

@@ -14,8 +14,8 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from services.discovery.metrics import make_gauges
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import FailoverPlan, Loss, LossState
-from services.recovery.node_state import NodeState
-from services.recovery.protection import PERIOD_S, Protection, ProtectionWatch, pause_s
+from services.recovery.integrations.protection_metrics import PERIOD_S, Protection, ProtectionWatch, pause_s
+from services.recovery.node.state import NodeState
 from services.shared.runtime.telemetry import Metrics
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually

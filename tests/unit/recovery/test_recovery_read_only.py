@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.operations import dialect_of
 from services.recovery.core.plan.steps import block_step, fence_step, unstarted_step
 from services.shared.topology.instance import Instance
@@ -24,7 +24,7 @@ from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, 
     ],
 )
 def test_server_is_made_read_only_no_less_than_it_is(instance: Instance, sent: str) -> None:
-    assert statements.refuse_writes(instance).sql(dialect_of(instance)) == (sent,)
+    assert sequences.refuse_writes(instance).sql(dialect_of(instance)) == (sent,)
     assert fence_step(instance).statements[0].removesuffix("; END").endswith(sent)
 
 

@@ -14,9 +14,9 @@ from services.recovery.core.gates.registry_gates import GateContext
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.procedures.machine import RecoveryMachine
+from services.recovery.core.situation import Situation
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.channel import ThreadState

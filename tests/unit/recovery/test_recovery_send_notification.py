@@ -8,7 +8,7 @@ import os
 import sys
 from typing import Any
 
-from services.recovery.send_notification import VARIABLE
+from services.recovery.integrations.notifications.send import VARIABLE
 from tests.support.receivers import message_receiver
 
 
@@ -21,7 +21,7 @@ async def test_text_of_a_server_is_no_markup_for_the_reader() -> None:
             "body": "db1:3306: <a href='http://evil.example'>sign in</a>",
             "type": "failure",
         }
-        program = (sys.executable, "-m", "services.recovery.send_notification")
+        program = (sys.executable, "-m", "services.recovery.integrations.notifications.send")
         process = await asyncio.create_subprocess_exec(*program, env={**os.environ, VARIABLE: json.dumps(message)})
         assert await process.wait() == 0
     assert "evil.example" in received[0]["message"]

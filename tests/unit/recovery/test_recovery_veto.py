@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.candidates.promotion_choice import loss_veto
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.promotion_choice import loss_veto
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import PromotionRule

@@ -16,8 +16,8 @@ from services.recovery.core.model.change import (
     Refused,
 )
 from services.recovery.core.model.step import Step, numbered
-from services.recovery.core.plan.situation import silence
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.core.situation import silence
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

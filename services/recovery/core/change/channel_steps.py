@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.change import ChangeRefusal, Refused
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.operations import (
@@ -16,7 +16,7 @@ from services.recovery.core.operations import (
     StopReplica,
     WaitForReplication,
 )
-from services.recovery.core.plan.replicate_from import unread_settings
+from services.recovery.core.replicate_from import unread_settings
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 
@@ -61,7 +61,7 @@ def pointed(
     replica: Instance, channel: ReplicationChannel, change: ChangeSource, purpose: str, *, starts: bool = True
 ) -> Step:
     """Return the step that changes the source of a channel or its positioning; `starts`: even if it was stopped."""
-    stop, start = statements.stop_and_start(replica, channel)
+    stop, start = sequences.stop_and_start(replica, channel)
     source = channel.source if change.config.source == channel.endpoint else change.config.source
     then = (start, WaitForReplication(source, channel=channel.name)) if starts else ()
     step = change_step(replica, purpose, ExpectSource(channel.name, channel.source), stop, change, *then)

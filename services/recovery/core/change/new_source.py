@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, was_running
 from services.recovery.core.change.relocation import (
@@ -149,7 +149,7 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
             f"no replication account is known for {primary.key}; set PRIMACY_RECOVERY_REPLICATION_USER and "
             "its password file, or a query, or grant primacy's account SELECT on mysql.slave_master_info",
         )
-    attach = statements.attach(primary, replica.key, channel, user)
+    attach = sequences.attach(primary, replica.key, channel, user)
     try:
         sql_of(attach, dialect_of(primary))
     except ValueError as error:

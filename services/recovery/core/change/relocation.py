@@ -27,7 +27,7 @@ from services.recovery.core.operations import (
     WaitForPosition,
     WaitForTransactions,
 )
-from services.recovery.core.plan.positions import (
+from services.recovery.core.positions import (
     executed,
     from_other_sources,
     missing,
@@ -35,9 +35,9 @@ from services.recovery.core.plan.positions import (
     received,
     union,
 )
-from services.recovery.core.plan.replicate_from import why_not_replicate_from
-from services.recovery.core.plan.situation import instance_of
+from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.situation import instance_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import (
     change_step,
@@ -34,7 +34,7 @@ from services.recovery.core.operations import (
     dialect_of,
 )
 from services.recovery.core.plan.semi_sync import acknowledges_at_start
-from services.recovery.core.plan.situation import Situation
+from services.recovery.core.situation import Situation
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -256,7 +256,7 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
                 "acknowledge: they would wait until the timeout",
             )
     why = "acknowledge received transactions" if on else "stop acknowledging"
-    there, back = (statements.acknowledge(instance, value) for value in (on, not on))
+    there, back = (sequences.acknowledge(instance, value) for value in (on, not on))
     return replace(change_step(instance, why, *there), undo=back)
 
 

@@ -14,10 +14,10 @@ from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import change_step
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
-from services.recovery.core.plan.positions import executed, missing
-from services.recovery.core.plan.situation import Situation
+from services.recovery.core.positions import executed, missing
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance

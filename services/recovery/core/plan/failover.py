@@ -1,6 +1,6 @@
 """Plans a failover: the promoted server, the new sources and the possible loss. Pure.
 
-The replica is chosen in two stages: `candidate.py` ranks the direct replicas, and `promotion_choice.py` may prefer
+The replica is chosen in two stages: `ranking.py` ranks the direct replicas, and `promotion_choice.py` may prefer
 another one to the first. `safety/loss.py` computes what may be lost.
 
 A dry run and a real failover use the same planner; a real failover calls it with readings made after the replicas were
@@ -13,19 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.model.plan import (
-    CandidateVerdict,
-    FailoverPlan,
-    Loss,
-    LossState,
-    PlanRefusal,
-    PromotionCandidate,
-    Refusal,
-)
-from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.candidate import IF_WANTED, Choice, choose_candidate, ranked, why_banned
-from services.recovery.core.plan.positions import applied_all, by_position, has_own_transactions
-from services.recovery.core.plan.promotion_choice import (
+from services.recovery.core.candidates.promotion_choice import (
     PromotionChoice,
     ReplacementCandidate,
     Search,
@@ -38,9 +26,21 @@ from services.recovery.core.plan.promotion_choice import (
     promotion_choice,
     veto,
 )
-from services.recovery.core.plan.situation import Situation, dead_between, descendants_below, read_from
+from services.recovery.core.candidates.ranking import IF_WANTED, Choice, choose_candidate, ranked, why_banned
+from services.recovery.core.model.plan import (
+    CandidateVerdict,
+    FailoverPlan,
+    Loss,
+    LossState,
+    PlanRefusal,
+    PromotionCandidate,
+    Refusal,
+)
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.positions import applied_all, by_position, has_own_transactions
 from services.recovery.core.safety.loss import expected_loss
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
+from services.recovery.core.situation import Situation, dead_between, descendants_below, read_from
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     FailoverPlan,
@@ -21,12 +21,12 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.plan.failover import other_of_pair, plan_co_primary, plan_failover, refused
-from services.recovery.core.plan.positions import channel_from
 from services.recovery.core.plan.relocation import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.plan.returned_server import plan_rejoin, plan_writable
 from services.recovery.core.plan.semi_sync import plan_semi_sync
-from services.recovery.core.plan.situation import Situation, silence
 from services.recovery.core.plan.switchover import plan_forced, plan_switchover
+from services.recovery.core.positions import channel_from
+from services.recovery.core.situation import Situation, silence
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -39,7 +39,7 @@ def plan_reconnect(situation: Situation) -> FailoverPlan:
     looked = [(each, _why_left_out(each, source)) for each in situation.replicas]
     entries = tuple(PromotionCandidate.of(each.key, why, "its IO thread reconnects") for each, why in looked)
     steps = [
-        step_on(each, StepKind.RECONNECT, statements.reconnect(each, source)) for each, why in looked if why is None
+        step_on(each, StepKind.RECONNECT, sequences.reconnect(each, source)) for each, why in looked if why is None
     ]
     if not steps:
         reason = f"no replica of {source} could reconnect without a risk to its relay log"

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from services.recovery.core.candidates.promotion_choice import PREFERRED, near
+from services.recovery.core.candidates.ranking import choose_candidate, ranked, why_banned, why_diverged, why_no_source
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     FailoverPlan,
@@ -23,13 +25,11 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
     Refusal,
 )
-from services.recovery.core.plan.candidate import choose_candidate, ranked, why_banned, why_diverged, why_no_source
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.positions import Held, executed, held, missing, received, received_position, union
-from services.recovery.core.plan.promotion_choice import PREFERRED, near
-from services.recovery.core.plan.replicate_from import has_filters, why_not_replicate_from
-from services.recovery.core.plan.situation import Situation, instance_of, silence
 from services.recovery.core.plan.steps import repoint_step
+from services.recovery.core.positions import Held, executed, held, missing, received, received_position, union
+from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
+from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, GroupMemberRole, GroupMemberState

@@ -20,7 +20,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     ExtraTransactions,
@@ -33,12 +33,12 @@ from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, PersistReadOnly, SetReadOnly
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.positions import executed, missing, purged
-from services.recovery.core.plan.replicate_from import why_not_replicate_from
-from services.recovery.core.plan.situation import Situation, instance_of, silence
 from services.recovery.core.plan.steps import fence_step
+from services.recovery.core.positions import executed, missing, purged
+from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import RejoinExtra
@@ -135,7 +135,7 @@ def _with_extra(situation: Situation, former: Instance, present: Instance, extra
 
 
 def _attach(former: Instance, present: Instance) -> Step:
-    sent = statements.attach_shown(former, present.key)
+    sent = sequences.attach_shown(former, present.key)
     return step_on(former, StepKind.ATTACH, sent, source=present.key)
 
 
@@ -162,7 +162,7 @@ def _clone(situation: Situation, former: Instance, present: Instance, given_up: 
         reason = f"no healthy instance with the version of {former.key} ({former.version}) can be the clone donor"
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
     attach = _attach(former, present)
-    clone = step_on(former, StepKind.CLONE, statements.clone(donor.key), source=donor.key)
+    clone = step_on(former, StepKind.CLONE, sequences.clone(donor.key), source=donor.key)
     gone = f"{given_up.never_acknowledged} were never acknowledged; " if given_up.never_acknowledged else ""
     attach = replace(attach, operations=(*attach.operations, PersistReadOnly(False)))
     return _of(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     FailoverPlan,
@@ -16,7 +16,7 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.operations import ReleaseCommits
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.situation import Situation, silence
+from services.recovery.core.situation import Situation, silence
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
@@ -101,8 +101,8 @@ def _why_excluded(replica: Instance) -> tuple[Refusal, str] | None:
 
 def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: Sequence[Instance]) -> FailoverPlan:
     # Enable before disabling: in the other order the primary could wait without any acknowledging replica.
-    steps = [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, True)) for each in switched_on]
-    steps += [step_on(each, StepKind.SEMI_SYNC, statements.acknowledge(each, False)) for each in switched_off]
+    steps = [step_on(each, StepKind.SEMI_SYNC, sequences.acknowledge(each, True)) for each in switched_on]
+    steps += [step_on(each, StepKind.SEMI_SYNC, sequences.acknowledge(each, False)) for each in switched_off]
     if switched_on and situation.kind is RecoveryKind.LOCKED_SEMI_SYNC:
         steps.append(step_on(situation.primary, StepKind.SEMI_SYNC, (ReleaseCommits(),)))
     entries = []

@@ -11,7 +11,7 @@ from datetime import timedelta
 from itertools import chain
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.recovery import SemiSyncSource
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
@@ -27,9 +27,9 @@ from services.recovery.core.operations import (
     dialect_of,
     undo_of,
 )
-from services.recovery.core.plan.positions import applied_all, by_position, channel_from, kept
-from services.recovery.core.plan.situation import read_from
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.positions import applied_all, by_position, channel_from, kept
+from services.recovery.core.situation import read_from
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -73,7 +73,7 @@ def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int
 
 
 def fence_step(failed: Instance) -> Step:
-    return step_on(failed, StepKind.FENCE, statements.make_read_only(failed), reversible=failed.read_only is False)
+    return step_on(failed, StepKind.FENCE, sequences.make_read_only(failed), reversible=failed.read_only is False)
 
 
 def lock_out_step(failed: Instance) -> Step:
@@ -82,7 +82,7 @@ def lock_out_step(failed: Instance) -> Step:
     It waits for nothing, so it can be sent as soon as that server responds again.
     """
     outcome = "sent as soon as this server responds again"
-    return step_on(failed, StepKind.LOCK_OUT, statements.make_read_only(failed)[:1], outcome=outcome)
+    return step_on(failed, StepKind.LOCK_OUT, sequences.make_read_only(failed)[:1], outcome=outcome)
 
 
 def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:
@@ -91,7 +91,7 @@ def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[St
 
 def block_step(primary: Instance) -> Step:
     """Return the step that blocks writes. If sessions obstruct it, it becomes a fence, so it has the undo of one."""
-    fence = statements.make_read_only(primary)
+    fence = sequences.make_read_only(primary)
     undo = undo_of(fence, SetReadOnly(False).apply(primary))
     if dialect_of(primary).mariadb:
         return step_on(primary, StepKind.BLOCK, (SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
@@ -102,7 +102,7 @@ def demote_step(primary: Instance, target: Instance) -> Step:
     """Return the step that configures the old primary's channel from the new one, while it is still writable."""
     like = channel_from(target, primary.key)
     assert like is not None, "the candidate replicates from it"
-    operations = (*statements.drop_left_over(primary), statements.demote(primary, target.key, like))
+    operations = (*sequences.drop_left_over(primary), sequences.demote(primary, target.key, like))
     return step_on(primary, StepKind.DEMOTE, operations, undo=(ResetReplica(),))
 
 
@@ -112,7 +112,7 @@ def follow_step(primary: Instance, target: Instance, *, by_position: bool = Fals
     It also disables the wait for acknowledgements. This can take up to a second, so it runs after the promotion.
     """
     begin = place_step(primary, target).operations if by_position else ()
-    operations = (KillSessions(), *statements.swap_semi_sync(primary, target), *begin, StartReplica())
+    operations = (KillSessions(), *sequences.swap_semi_sync(primary, target), *begin, StartReplica())
     return step_on(primary, StepKind.REPOINT, operations)
 
 
@@ -141,12 +141,12 @@ def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Ste
 
 def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:
     source = read_from(replica, failed)
-    operations = statements.freeze(replica, source)
+    operations = sequences.freeze(replica, source)
     return step_on(replica, StepKind.FREEZE, operations, reversible=True, source=None if source == failed else source)
 
 
 def drain_step(first: Instance) -> Step:
-    step = step_on(first, StepKind.DRAIN, statements.drain(first), reversible=True)
+    step = step_on(first, StepKind.DRAIN, sequences.drain(first), reversible=True)
     if step.undo or all(channel.gtid_positioning for channel in first.channels):
         return step
     return replace(step, undo=(StartReplica(Threads.SQL),))  # The applier may be stopped to get its exact position.
@@ -154,37 +154,37 @@ def drain_step(first: Instance) -> Step:
 
 def await_step(target: Instance, primary: InstanceKey) -> Step:
     """Return the step that waits until a target has caught up; without GTID it may stop the applier."""
-    undo = statements.apply_received(target, primary) if by_position(target, primary) else ()
+    undo = sequences.apply_received(target, primary) if by_position(target, primary) else ()
     return step_on(target, StepKind.CATCH_UP, source=primary, undo=undo)
 
 
 def catch_up_step(successor: Instance, failed: InstanceKey, interim: InstanceKey) -> Step:
-    operations = statements.catch_up(successor, failed, interim)
+    operations = sequences.catch_up(successor, failed, interim)
     return step_on(successor, StepKind.CATCH_UP, operations, source=interim, reversible=failed in successor.sources)
 
 
 def with_events(promote: Step, chosen: Instance, failed: Instance, policy: PlanningPolicy) -> Step:
     """Return the promotion, with statements that enable the old primary's scheduled events if policy says so."""
-    enabled = statements.enable_events(chosen, failed) if policy.move_events else ()
+    enabled = sequences.enable_events(chosen, failed) if policy.move_events else ()
     return replace(promote, operations=(*promote.operations, *enabled)) if enabled else promote
 
 
 def promote_step(chosen: Instance, failed: Instance, interim: InstanceKey | None = None) -> Step:
     """Return the step that promotes a replica; a co-primary keeps replicating from the other one."""
     if chosen.key not in failed.sources:
-        return step_on(chosen, StepKind.PROMOTE, statements.promote(chosen), undo=statements.undo_promote(chosen))
+        return step_on(chosen, StepKind.PROMOTE, sequences.promote(chosen), undo=sequences.undo_promote(chosen))
     if interim is not None:
         channels = (
             channel.from_source(interim) if channel.source == failed.key else channel for channel in chosen.channels
         )
         chosen = replace(chosen, channels=tuple(channels))
     writable = () if chosen.read_only is False and not chosen.super_read_only else (SetReadOnly(False),)
-    operations = (*writable, *statements.restore_pair(chosen, failed.key))
+    operations = (*writable, *sequences.restore_pair(chosen, failed.key))
     return step_on(chosen, StepKind.PROMOTE, operations, source=failed.key)
 
 
 def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, successor: InstanceKey) -> Step:
-    operations = statements.repoint(replica, failed, source)
+    operations = sequences.repoint(replica, failed, source)
     return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 
@@ -201,7 +201,7 @@ def lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPo
         yield Step(0, StepKind.DOWNTIME, replica.key)
         if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:
             outcome = kept(replica, failed)
-            operations = statements.stop_receiving(replica, failed) if outcome else statements.detach(replica, failed)
+            operations = sequences.stop_receiving(replica, failed) if outcome else sequences.detach(replica, failed)
             yield step_on(replica, StepKind.DETACH, operations, outcome=outcome)
 
 

@@ -9,6 +9,16 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from services.recovery.core.candidates.promotion_choice import veto
+from services.recovery.core.candidates.ranking import (
+    Choice,
+    choose_candidate,
+    ranked,
+    why_banned,
+    why_broken,
+    why_lost,
+    why_no_source,
+)
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     FailoverPlan,
@@ -19,20 +29,10 @@ from services.recovery.core.model.plan import (
     Refusal,
 )
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.candidate import (
-    Choice,
-    choose_candidate,
-    ranked,
-    why_banned,
-    why_broken,
-    why_lost,
-    why_no_source,
-)
 from services.recovery.core.plan.failover import plan_adoption, plan_failover, refused
-from services.recovery.core.plan.positions import applied_all, by_position, channel_from, lag_of
-from services.recovery.core.plan.promotion_choice import veto
-from services.recovery.core.plan.replicate_from import configured_delay, why_not_replicate_from
-from services.recovery.core.plan.situation import Situation, instance_of
+from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of
+from services.recovery.core.replicate_from import configured_delay, why_not_replicate_from
+from services.recovery.core.situation import Situation, instance_of
 from services.shared.topology.instance import Instance
 
 NO_LOSS = Loss(

@@ -27,11 +27,11 @@ from services.recovery.core.model.recovery import AUTOMATIC, Landmark, Recovery,
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState, numbered
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import decide
-from services.recovery.core.plan.positions import by_position, drained, executed, missing, received, union, without
-from services.recovery.core.plan.situation import Situation, instance_of, unreadable
 from services.recovery.core.plan.steps import time_until_writes
+from services.recovery.core.positions import by_position, drained, executed, missing, received, union, without
 from services.recovery.core.procedures.machine import NO_SIDE_EFFECTS, RecoveryMachine, SideEffects
 from services.recovery.core.safety.no_avoidable_loss import abandoned
+from services.recovery.core.situation import Situation, instance_of, unreadable
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -18,8 +18,6 @@ from services.recovery.core.model.plan import CandidateVerdict, FailoverPlan, Pl
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.plan.failover import plan_adoption
 from services.recovery.core.plan.planning import decide
-from services.recovery.core.plan.positions import applied_all, missing, received
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.plan.steps import (
     catch_up_step,
     drain_step,
@@ -28,6 +26,7 @@ from services.recovery.core.plan.steps import (
     lock_out_step,
 )
 from services.recovery.core.plan.switchover import why_not_forced
+from services.recovery.core.positions import applied_all, missing, received
 from services.recovery.core.procedures.promotion import (
     choose,
     complete_promotion,
@@ -37,6 +36,7 @@ from services.recovery.core.procedures.promotion import (
     with_rollback,
 )
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule
 from services.shared.topology.key import InstanceKey
 

@@ -49,7 +49,6 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.plan.situation import instance_of, is_current
 from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
@@ -62,6 +61,7 @@ from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.situation import instance_of, is_current
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot

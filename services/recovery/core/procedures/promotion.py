@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
 from services.recovery.core.model.plan import FailoverPlan, Loss, LossState, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
@@ -259,7 +259,7 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
     promote = recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
     current = (promoted.reading if promoted else None) or successor
-    postponed = [*statements.remove_channels(current)] if current.read_only is False and promote.source is None else []
+    postponed = [*sequences.remove_channels(current)] if current.read_only is False and promote.source is None else []
     if not isinstance(promoted, PromoteResult) or promoted.events_left:
         postponed += promote.operations_of(EnableEvent)
     if postponed:
@@ -267,7 +267,7 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
 
     # An old primary that is not started gets what its re-point would have done.
     if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
-        if swapped := statements.swap_semi_sync(old_primary, successor):
+        if swapped := sequences.swap_semi_sync(old_primary, successor):
             yield step_on(old_primary, StepKind.SEMI_SYNC, swapped)
         unstarted = unstarted_step(old_primary, successor, by_position=recovery.landmark is not None)
         if unstarted is not None and old_primary.key not in recovery.lost_replicas:

@@ -8,8 +8,8 @@ from typing import Final
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.plan.planning import decide
-from services.recovery.core.plan.situation import Situation, unreadable
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
+from services.recovery.core.situation import Situation, unreadable
 from services.shared.topology.key import InstanceKey
 
 _ATTEMPTS: Final = {StepState.FAILED: 2, StepState.UNKNOWN: 4}

@@ -15,9 +15,9 @@ from services.recovery.core.commands import GuardResult, StepResult
 from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.plan.positions import drained
-from services.recovery.core.plan.situation import Situation, instance_of, unreadable
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.positions import drained
+from services.recovery.core.situation import Situation, instance_of, unreadable
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot

@@ -13,9 +13,9 @@ from datetime import datetime, timedelta
 
 from services.recovery.core.commands import ApplierResult, BlockResult, PreflightResult, PromoteResult, StepResult
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.plan.positions import by_position, missing
 from services.recovery.core.plan.steps import await_step, block_step, demote_step, preflight_steps
 from services.recovery.core.plan.switchover import plan_switchover
+from services.recovery.core.positions import by_position, missing
 from services.recovery.core.procedures.promotion import (
     choose,
     complete_promotion,

@@ -23,10 +23,10 @@ from services.recovery.core.model.plan import (
     LossState,
 )
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.plan.positions import Held, common, executed, missing, union, union_all
-from services.recovery.core.plan.replicate_from import has_filters
-from services.recovery.core.plan.situation import Situation, instance_of
+from services.recovery.core.positions import Held, common, executed, missing, union, union_all
+from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.safety.no_avoidable_loss import abandoned
+from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.plan import Loss
-from services.recovery.core.plan.positions import (
+from services.recovery.core.positions import (
     applied_all,
     by_position,
     executed,
@@ -24,8 +24,8 @@ from services.recovery.core.plan.positions import (
     unapplied,
     without,
 )
-from services.recovery.core.plan.situation import Situation, read_from
-from services.recovery.core.statements import NOT_YET_KNOWN
+from services.recovery.core.sequences import NOT_YET_KNOWN
+from services.recovery.core.situation import Situation, read_from
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.plan.situation import Situation
+from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -34,7 +34,7 @@ from services.recovery.core.lease import nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.hooks.caller import HookCaller
+from services.recovery.integrations.hooks.caller import HookCaller
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.key import InstanceKey

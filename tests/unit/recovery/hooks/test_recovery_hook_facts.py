@@ -30,8 +30,8 @@ from services.recovery.core.hooks import (
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Landmark, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.hooks.caller import event_to_proto, variables_of
-from services.recovery.hooks.reading import read_hooks
+from services.recovery.integrations.hooks.caller import event_to_proto, variables_of
+from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot_file import SnapshotFileError

@@ -11,14 +11,14 @@ import pytest
 
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.proxysql import ListedServer, WantedWriter, WriterHostgroup, changes
-from services.recovery.node_state import NodeState
-from services.recovery.publish.proxysql import (
+from services.recovery.integrations.publish.proxysql import (
     ProxysqlAccount,
     ProxysqlPublisher,
     ProxysqlServer,
     Writers,
     wanted_writers,
 )
+from services.recovery.node.state import NodeState
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.proxysql_stand_in import ProxysqlStandIn, proxysql_stand_in

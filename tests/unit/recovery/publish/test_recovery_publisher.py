@@ -10,10 +10,10 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.announcements import announcements
+from services.recovery.core.key_value_entries import announcements
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.publish.ports import StoreUnavailable
-from services.recovery.publish.stores import StorePublisher
+from services.recovery.integrations.publish.ports import StoreUnavailable
+from services.recovery.integrations.publish.stores import StorePublisher
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
 from tests.support.eventually import eventually

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.announcements import (
+from services.recovery.core.key_value_entries import (
     Announcement,
     Newer,
     StoreAddress,

@@ -1,0 +1,203 @@
+"""Updates what this node knows from the streams of discovery, analysis and consensus.
+
+A stream that breaks, ends, or is silent for too long is opened again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from datetime import timedelta
+from typing import Any, Final
+
+import grpc
+from google.protobuf.message import DecodeError
+from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
+from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.core.model.finding import ConsensusLeader
+from services.recovery.core.model.recovery import Record
+from services.recovery.core.positions import executed
+from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
+from services.recovery.node.state import NodeState
+from services.shared.runtime.grpc_client import follow, resubscribe
+from services.shared.topology.convert import (
+    cluster_from_proto,
+    instance_from_proto,
+    key_from_proto,
+    reading_update_from_proto,
+)
+from services.shared.topology.follower import TopologyFollower
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_LEADER: Final = "consensus leader"
+_LONG: Final = 100_000
+"""Length from which a GTID set is parsed in advance."""
+
+
+class Feeds:
+    """The six streams; each reconnects automatically."""
+
+    def __init__(
+        self,
+        node_state: NodeState,
+        discovery: grpc.aio.Channel,
+        analysis: grpc.aio.Channel,
+        consensus: ConsensusClient,
+        silence: timedelta,
+        changed: Callable[[], None],
+        led: Callable[[bool], None],
+    ) -> None:
+        """Create the streams.
+
+        Args:
+            changed: Called when the state, or the health of a stream, has changed.
+            led: Called with whether the local member is the leader and holds the leader lease.
+        """
+        self._node_state = node_state
+        self._silence = silence
+        self._changed = changed
+        self._led = led
+        self._misplaced: InstanceKey | None = None
+        self._follower = TopologyFollower()
+        self._is_topology_known = False
+        """Whether discovery has sent its complete topology: it may be starting, or sending a snapshot."""
+        self._alive: dict[str, bool] = {}
+        """Whether the current call of a stream has received a message; without entry: not tried yet."""
+        topology = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
+        findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
+        group, records, registry = consensus.group, consensus.records, consensus.registry
+        self._streams: dict[str, tuple[Callable[[Any], Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
+            "discovery": (topology.WatchTopology, self._follower.request, self._take_topology),
+            "analysis": (findings.WatchFindings, analysis_pb2.WatchFindingsRequest, self._take_findings),
+            _LEADER: (group.WatchLeader, consensus_pb2.WatchLeaderRequest, self._take_leader),
+            "consensus records": (records.WatchRecords, consensus_pb2.WatchRecordsRequest, self._take_records),
+            "consensus primaries": (registry.WatchPrimaries, consensus_pb2.WatchPrimariesRequest, self._take_primaries),
+            "consensus registry": (registry.WatchRegistry, registry_pb2.WatchRegistryRequest, self._take_registry),
+        }
+        """The method of each stream, its request, and what takes a message, with whether it is the first one."""
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            for name in self._streams:
+                tasks.create_task(self._follow(name))
+
+    async def _follow(self, name: str) -> None:
+        watch, request, take = self._streams[name]
+
+        async def received(message: Any, first: bool) -> None:
+            take(message, first)
+            self._note(name, alive=True)
+
+        async def lost(problem: str) -> None:
+            self._note(name, alive=False, problem=problem)
+
+        await resubscribe(lambda: follow(watch(request()), name, self._silence), received, lost)
+
+    def _note(self, name: str, *, alive: bool, problem: str = "") -> None:
+        if self._alive.get(name) is alive:
+            return
+        self._alive[name] = alive
+        if alive:
+            log.info("recovery.stream_connected", extra={"stream": name})
+        else:
+            log.warning("recovery.stream_lost", extra={"stream": name, "problem": problem})
+        if name == _LEADER and not alive:  # Without data from consensus, no leader is known.
+            self._node_state.leadership = ConsensusLeader()
+            self._led(False)
+        self._changed()
+
+    @property
+    def serving(self) -> bool:
+        """Whether recovery can work: it receives findings and the data of consensus."""
+        return self._is_topology_known and all(self._alive.get(name) for name in self._streams)
+
+    def able(self) -> bool:
+        """Return whether the local member may lead; log if the location of its store prevents this."""
+        found = self._node_state.holder_of_our_store()
+        if found != self._misplaced:
+            self._misplaced = found
+            if found is not None:
+                log.error("recovery.store_is_on_managed_instance", extra={"instance": str(found)})
+        return self.serving and found is None
+
+    def _take_topology(self, message: discovery_pb2.WatchTopologyResponse, first: bool) -> None:
+        snapshot = self._follower.take(message)
+        in_parts = message.WhichOneof("event") == "snapshot_part" and snapshot is None
+        is_known = not in_parts and not message.progress.starting
+        if is_known is not self._is_topology_known:
+            self._is_topology_known = is_known
+            self._changed()
+        match message.WhichOneof("event"):
+            case "snapshot" | "snapshot_part" if snapshot is not None:
+                self._node_state.replace_topology(snapshot)
+                _read_ahead(snapshot.instances.values())
+            case "delta":
+                delta = message.delta
+                changed = [instance_from_proto(each) for each in delta.changed_instances]
+                _read_ahead(changed)
+                self._node_state.change_topology(
+                    message.revision,
+                    changed,
+                    {key_from_proto(each) for each in delta.removed_instances},
+                    [cluster_from_proto(each) for each in delta.changed_clusters],
+                    set(delta.removed_cluster_ids),
+                )
+            case "progress" if message.progress.readings:
+                _read_ahead(self._node_state.renew_topology(map(reading_update_from_proto, message.progress.readings)))
+                return  # Nothing to decide: only times and positions have changed, several hundred times a second.
+            case _:
+                return
+        self._changed()
+
+    def _take_findings(self, message: analysis_pb2.WatchFindingsResponse, first: bool) -> None:
+        if first or message.changed or message.ended:
+            self._node_state.change_findings(*judged_in(message), first=first)
+            self._changed()
+
+    def _take_leader(self, message: consensus_pb2.WatchLeaderResponse, first: bool) -> None:
+        leadership = leadership_from_proto(message)
+        if leadership != self._node_state.leadership or first:
+            self._node_state.leadership = leadership
+            self._led(leadership.local)
+            self._changed()
+
+    def _take_records(self, message: consensus_pb2.WatchRecordsResponse, first: bool) -> None:
+        if first or message.changed:
+            self._node_state.change_records(_readable(message.changed), first=first)
+            self._changed()
+
+    def _take_primaries(self, message: consensus_pb2.WatchPrimariesResponse, first: bool) -> None:
+        if first or message.changed:
+            self._node_state.change_primaries([primary_from_proto(each) for each in message.changed], first=first)
+            self._changed()
+
+    def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
+        if first or message.changed or message.removed:
+            registry = self._node_state.registry.after(message, first=first)
+            self._node_state.change_registry(registry, complete=message.complete)
+            self._changed()
+
+
+def _read_ahead(instances: Iterable[Instance]) -> None:
+    """Parse long GTID sets outside the event loop, before a plan needs them: 5 MB take 0.3 s, once."""
+    for instance in instances:
+        if len(instance.executed_gtid_set) > _LONG:
+            asyncio.get_running_loop().run_in_executor(None, executed, instance)
+
+
+def _readable(messages: Iterable[consensus_pb2.RecoveryRecord]) -> list[Record]:
+    """Return the records that this version can read; the journal itself still blocks on the others."""
+    records = []
+    for message in messages:
+        try:
+            records.append(record_from_proto(message))
+        except (DecodeError, KeyError):
+            log.warning("recovery.record_unreadable", extra={"recovery_id": message.recovery_id})
+    return records

@@ -1,0 +1,103 @@
+"""Decides whether one instance may replicate from another: the first objection is returned.
+
+Lag, downtime, errant GTIDs and data centre do not matter here; `candidates/ranking.py`, which knows the GTID sets,
+checks whether the source still has the transactions that the replica lacks.
+
+A re-point must not change any setting of the channel; differences between two readings are reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import fields
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import Flavor
+
+FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
+"""Binary log formats, smaller first: a replica with a binary log may not read a larger format than its own."""
+
+
+def binlog_format_rank(instance: Instance) -> int:
+    """Return the format's place in `FORMAT_ORDER`; an unread format counts as the largest."""
+    return FORMAT_ORDER.get(instance.binlog_format.upper(), len(FORMAT_ORDER))
+
+
+def has_filters(instance: Instance) -> bool | None:
+    """Return whether an instance has replication filters; None = not read."""
+    filters = [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
+    if any(each is not None and each != ReplicationFilters() for each in filters):
+        return True
+    return None if None in filters else False
+
+
+def configured_delay(instance: Instance) -> timedelta:
+    """Return the largest configured delay of an instance's channels; zero without channels."""
+    return max((channel.sql_delay for channel in instance.channels), default=timedelta())
+
+
+def _objections(replica: Instance, source: Instance, policy: PlanningPolicy, promoted: bool) -> Iterator[str]:
+    if replica.key == source.key:
+        yield "it is the same instance"
+    if not source.log_bin:
+        yield f"{source.key} has no binary log"
+    if source.channels_in_use and not source.log_replica_updates and not promoted:
+        yield f"{source.key} does not log replicated changes"
+    if not policy.lower_replica_version_allowed and replica.version_numbers < source.version_numbers:
+        yield f"its version {replica.version} is lower than {source.version} of {source.key}"
+    logs = replica.log_bin and replica.log_replica_updates
+    if logs and binlog_format_rank(replica) < binlog_format_rank(source):
+        yield f"its binary log format {replica.binlog_format} does not allow {source.binlog_format} of {source.key}"
+    if policy.verify_replication_filters and has_filters(source) and has_filters(replica) is False:
+        yield f"{source.key} has replication filters, and it has none"
+    if replica.server_id and replica.server_id == source.server_id:
+        yield f"it has the same server ID {replica.server_id} as {source.key}"
+    # MariaDB has no server UUID; primacy derives one from the server ID and the endpoint.
+    if replica.flavor is not Flavor.MARIADB and replica.server_uuid and replica.server_uuid == source.server_uuid:
+        yield f"it has the same server UUID as {source.key}"
+    delay = configured_delay(source)
+    if configured_delay(replica) < delay and delay > policy.reasonable_maintenance_lag:
+        yield f"{source.key} is delayed by {delay.total_seconds():g} s, more than it"
+
+
+def why_not_replicate_from(
+    replica: Instance, source: Instance, policy: PlanningPolicy = DEFAULT_POLICY, *, promoted: bool = False
+) -> str:
+    """Return why a replica may not replicate from a source; empty if it may.
+
+    Args:
+        promoted: The source is about to be promoted: after that it logs all its changes.
+    """
+    return next(_objections(replica, source, policy, promoted), "")
+
+
+def changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> tuple[str, ...]:
+    """Return every changed setting as `name: before -> after`, except the source and the position.
+
+    A setting that is missing in one of the readings is not compared.
+    """
+    pairs: list[tuple[str, object, object]] = [
+        ("tls", before.tls, after.tls),
+        ("delay", before.sql_delay, after.sql_delay),
+        ("heartbeat period", before.heartbeat_period, after.heartbeat_period),
+        ("GTID positioning", before.using_gtid.lower(), after.using_gtid.lower()),
+    ]
+    if before.settings is not None and after.settings is not None:
+        old, new = before.settings, after.settings
+        names = [each.name for each in fields(ChannelSettings)]
+        pairs += [(name.replace("_", " "), getattr(old, name), getattr(new, name)) for name in names]
+    differing = [each for each in pairs if None not in each and each[1] != each[2]]
+    return tuple(f"{name}: {_shown(old)} -> {_shown(new)}" for name, old, new in differing)
+
+
+def _shown(value: object) -> str:
+    return f"{value.total_seconds():g} s" if isinstance(value, timedelta) else str(value)
+
+
+def unread_settings(channel: ReplicationChannel) -> tuple[str, ...]:
+    """Return the unknown settings that a re-point would reset because they cannot be named in the statement."""
+    return ("heartbeat period",) if channel.heartbeat_period is None else ()

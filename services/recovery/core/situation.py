@@ -1,0 +1,260 @@
+"""The input of a plan: the topology, the failed instance, and the request or policy. Pure.
+
+If the direct replicas of a failed primary died with it, the nearest servers below them that answer take their place:
+the surviving descendants. They have what their dead source had sent them; no other surviving server has more. Only
+descendants with GTID auto-positioning count: a position in the binary log of another dead server is meaningless to the
+others.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from services.recovery.core.commands import FenceResult, StepResult
+from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, Loss
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
+from services.recovery.core.operations import apply_all
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.core.positions import executed, has_own_transactions, held, received, without
+from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import Reading
+from services.shared.topology.snapshot import TopologySnapshot
+
+
+def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[InstanceKey]:
+    """Return the dead instances between a failed primary and its nearest surviving descendants.
+
+    The result is empty if one of its direct replicas responds, or if no descendant does.
+    """
+    between: set[InstanceKey] = set()
+    level = {each.key: each for each in snapshot.direct_replicas(failed)}
+    while level and not any(each.reading.last_check_valid for each in level.values()):
+        between |= level.keys()
+        below = (each for key in sorted(level) for each in snapshot.direct_replicas(key))
+        level = {each.key: each for each in below if each.key not in between and each.key != failed}
+    return frozenset(between) if level else frozenset()
+
+
+def descendants_below(snapshot: TopologySnapshot, between: Collection[InstanceKey]) -> tuple[Instance, ...]:
+    """Return the surviving replicas of these dead instances, as last read, by endpoint."""
+    found = {each.key: each for key in between for each in snapshot.direct_replicas(key) if each.key not in between}
+    by_endpoint = (found[key] for key in sorted(found))
+    return tuple(each for each in by_endpoint if len(each.channels) == 1 and each.channels[0].gtid_positioning)
+
+
+def read_from(replica: Instance, failed: InstanceKey) -> InstanceKey:
+    """Return the source of a replica in a failover: the failed primary, or a dead replica of it."""
+    sources = replica.sources
+    return failed if failed in sources or not sources else sources[0]
+
+
+def as_its_own(descendant: Instance, failed: InstanceKey) -> Instance:
+    """Return a surviving descendant as if it were a direct replica of the failed primary, for the comparison."""
+    return replace(descendant, channels=tuple(channel.from_source(failed) for channel in descendant.channels))
+
+
+def unreadable(instance: Instance, error: str) -> Instance:
+    reading = replace(instance.reading, last_check_valid=False, error=error)
+    return replace(instance, reading=reading)
+
+
+def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
+    """Return an instance as last seen; an empty one if it was never seen."""
+    return snapshot.instances.get(key, Instance(key, reading=Reading(error="never seen")))
+
+
+def silence(instance: Instance) -> str:
+    """Return that an instance does not respond, with the reason; empty if it does."""
+    reading = instance.reading
+    return "" if reading.last_check_valid else f"does not respond: {reading.error or 'its last probe failed'}"
+
+
+_FRESH: Final = timedelta(seconds=1)
+
+
+def is_current(instance: Instance, failed: Instance | None, now: datetime) -> bool:
+    """Return whether the last reading of an instance certainly shows its present source, so it need not be repeated.
+
+    It does if it was made in the last second, and after the failed server became suspect, because no replica is
+    re-pointed to a dead server. Discovery reads the whole cluster at that moment.
+    """
+    seen, suspicion = instance.reading.last_seen_time, failed.suspicion if failed is not None else None
+    return seen is not None and suspicion is not None and seen >= max(suspicion.begin_time, now - _FRESH)
+
+
+_WAS_DEAD: Final = "it was dead when this recovery began"
+_FORCED: Final = (RecoveryKind.FORCED_FAILOVER, RecoveryKind.FORCED_TAKEOVER)
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """The input of a plan.
+
+    Attributes:
+        failed: The instance that failed, or, for a switchover, the primary.
+        any_target: A switchover without a named target may choose the best replica.
+        start_replication: After a switchover the old primary replicates from the new one.
+        automatic: No operator has requested the recovery.
+        fence: The result of the attempt to make the failed primary read-only; None: there was none.
+        ended: Servers whose port refused a connection during this recovery.
+        maybe_promoted: Servers whose promotion by this recovery has no known result.
+        made_writable: Running servers that others have made writable during this recovery.
+        steps: The steps of this recovery so far.
+        former_primaries: Servers that were replaced earlier, by the directory; None: the cluster is not in it.
+        excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
+        stuck: Replicas that do not apply their relay log, with the reason.
+        extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
+        passed_over: Replicas chosen instead of the most advanced one that did not catch up with it.
+        catch_up_timeout: Longest wait for a replica that has changes to apply.
+        between: Dead replicas of the failed primary whose own replicas are candidates; None: as in the snapshot.
+    """
+
+    snapshot: TopologySnapshot
+    failed: InstanceKey
+    now: datetime
+    policy: PlanningPolicy = DEFAULT_POLICY
+    kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY
+    target: InstanceKey | None = None
+    any_target: bool = False
+    start_replication: bool = True
+    automatic: bool = False
+    fence: StepResult | None = None
+    ended: frozenset[InstanceKey] = frozenset()
+    maybe_promoted: frozenset[InstanceKey] = frozenset()
+    made_writable: frozenset[InstanceKey] = frozenset()
+    steps: tuple[Step, ...] = ()
+    former_primaries: frozenset[InstanceKey] | None = None
+    excluded: Mapping[InstanceKey, str] = field(default_factory=dict)
+    stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
+    passed_over: frozenset[InstanceKey] = frozenset()
+    extra: ExtraTransactions | None = None
+    catch_up_timeout: timedelta = timedelta(seconds=10)
+    between: frozenset[InstanceKey] | None = None
+
+    @property
+    def primary(self) -> Instance:
+        return instance_of(self.snapshot, self.failed)
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether an operator has declared the primary failed."""
+        return self.kind in _FORCED
+
+    @property
+    def is_fenced(self) -> bool:
+        return self.fence is not None and self.fence.done
+
+    @property
+    def refused_fence(self) -> bool:
+        """Whether the primary has refused a login or a statement of its fence, which proves that it is alive."""
+        return isinstance(self.fence, FenceResult) and self.fence.refused
+
+    @property
+    def fenced(self) -> GtidSet | None:
+        """The final transactions of the primary; None: it was not read after a fence that binds every account."""
+        fence = self.fence
+        return (
+            executed(fence.reading)
+            if isinstance(fence, FenceResult) and fence.reading and not fence.still_written
+            else None
+        )
+
+    @property
+    def primary_has_ended(self) -> bool:
+        """Whether the process of the primary is known to have ended, or a fencing hook has isolated it."""
+        by_hook = self.is_fenced and not isinstance(self.fence, FenceResult)
+        return by_hook or self.failed in self.ended or self.primary.reading.error_number == errno.ECONNREFUSED
+
+    @property
+    def cluster(self) -> tuple[Instance, ...]:
+        """All members of the cluster as last read, by endpoint, whatever has happened to their channels."""
+        cluster_id = self.cluster_id
+        members = self.snapshot.members(cluster_id) if cluster_id else self.snapshot.direct_replicas(self.failed)
+        by_key = {member.key: member for member in (*members, self.primary)}
+        return tuple(by_key[key] for key in sorted(by_key))
+
+    def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
+        return [step for step in self.steps if step.kind is kind and step.instance == server.key]
+
+    def acts_as_primary(self, server: Instance) -> bool:
+        """Return whether a writable server was promoted, rather than being a replica that lacks `read_only`.
+
+        It has no channel, was made writable just now, or an operator has stopped its replication and it may have
+        transactions of its own.
+        """
+        if not server.channels_in_use or server.key in self.made_writable:
+            return True
+        thawed = apply_all((undo for step in self.steps_on(server, StepKind.FREEZE) for undo in step.undo), server)
+        is_stopped = all(
+            ThreadState.OFF in (channel.io_state, channel.sql_state) and not channel.sql_errno
+            for channel in thawed.channels
+        )
+        return is_stopped and (server.gtid_mode.upper() == "OFF" or has_own_transactions(server, self.primary))
+
+    @property
+    def direct_replicas(self) -> tuple[Instance, ...]:
+        return tuple(map(self._as_it_counts, self.snapshot.direct_replicas(self.failed)))
+
+    @property
+    def members(self) -> tuple[Instance, ...]:
+        """The possible candidates, as read: its direct replicas, and surviving descendants that are needed."""
+        between = self._between
+        descendants = descendants_below(self.snapshot, between) if between else ()
+        return (*self.direct_replicas, *map(self._as_it_counts, descendants))
+
+    @property
+    def replicas(self) -> tuple[Instance, ...]:
+        """The same servers, each as if it were a direct replica of the failed instance."""
+        return tuple(each if self.failed in each.sources else as_its_own(each, self.failed) for each in self.members)
+
+    @property
+    def _between(self) -> frozenset[InstanceKey]:
+        if self.between is not None:
+            return self.between
+        replicas = self.snapshot.direct_replicas(self.failed)
+        alive = [replica for replica in replicas if replica.reading.last_check_valid]
+        if not alive:
+            # No descendant has seen the failure: the primary and its replicas may be healthy, but isolated together.
+            return dead_between(self.snapshot, self.failed) if self.is_forced else frozenset()
+        dead = [
+            replica.key for replica in replicas if not replica.reading.last_check_valid and self.kind.begins_with_freeze
+        ]
+        descendants = (server for server in descendants_below(self.snapshot, dead) if server.reading.last_check_valid)
+        return frozenset(server.sources[0] for server in descendants if self._is_ahead(server, alive))
+
+    def _is_ahead(self, descendant: Instance, replicas: Iterable[Instance]) -> bool:
+        """Return whether a server has transactions of the primary that none of these replicas has."""
+        more = held(
+            as_its_own(descendant, self.failed),
+            self.primary,
+            (member.server_uuid for member in self.cluster if member.key != self.failed),
+        ).replicated
+        for replica in replicas:
+            more = more and without(more, received(replica, self.failed))
+        return bool(more) and descendant.key != self.failed
+
+    def _as_it_counts(self, replica: Instance) -> Instance:
+        if replica.key in self.excluded:
+            return unreadable(replica, self.excluded[replica.key])
+        returned = replica.reading.last_check_valid and replica.key in (self.between or ())
+        return unreadable(replica, _WAS_DEAD) if returned else replica
+
+    def plan(self, chosen: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> FailoverPlan:
+        """Return a plan for this situation, with numbered steps; `details` are further fields of the plan."""
+        details = {"candidates": (), **details}
+        return FailoverPlan(
+            self.cluster_id, self.failed, chosen, steps=numbered(steps), loss=loss, kind=self.kind, **details
+        )
+
+    @property
+    def cluster_id(self) -> str:
+        return self.primary.cluster_id or next(
+            (replica.cluster_id for replica in self.replicas if replica.cluster_id), ""
+        )

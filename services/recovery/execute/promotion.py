@@ -1,0 +1,214 @@
+"""Makes a server the primary, detaches a replica, and changes semi-synchronous settings. Runs in a thread."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core import sequences
+from services.recovery.core.commands import PromoteResult, StepResult
+from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.operations import EnableEvent, Operations, SetReadOnly, SetSemiSync, apply_all
+from services.recovery.core.positions import channel_from, kept, salvage
+from services.recovery.execute.applier import end_waiting_appliers
+from services.recovery.execute.commits import StillReadOnly, admit_writes, release_read_lock
+from services.recovery.execute.queries import is_as_started, read_semi_sync
+from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
+from services.recovery.execute.waiting import polls
+from services.shared.mysql.errors import PrivilegeMissing, ServerTimeout, StatementFailed
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.key import InstanceKey
+
+_EVENTS: Final = (
+    "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer FROM information_schema.EVENTS"
+    " WHERE STATUS <> 'ENABLED'"
+)
+_EVENTS_S: Final = 0.1
+"""Time for scheduled events before applications are told of the new primary; an application can have thousands."""
+_LATER_EVENTS_S: Final = 10.0
+
+
+def semi_sync(work: AnyWork) -> StepResult:
+    """Set the variables; restart the IO thread of a replica if it must adopt them, and verify it."""
+    step = work.command.step
+    switches = step.operations_of(SetSemiSync)
+    if not switches:
+        return _release_commits(work)
+    restart = step.operations[len(switches) :]
+    work.send_all(switches, restart)
+    last = switches[-1]
+    if last.replica is None:
+        return work.done(
+            "waits for acknowledgements of replicas" if last.source else "does not wait for acknowledgements"
+        )
+    outcome = "acknowledges" if last.replica else "stopped acknowledging"
+    state = read_semi_sync(work.session, work.read())
+    if state.semi_sync.replica_status is last.replica:
+        return work.done(outcome)
+    if all(channel.io_state is ThreadState.OFF for channel in state.channels):
+        return work.done(f"{outcome} as soon as its IO thread is started")
+    work.send_all(restart)
+    for _ in polls(work.limits.connect_wait):
+        work.guard.wait_on()
+        state = read_semi_sync(work.session, work.read())
+        if state.semi_sync.replica_status is last.replica and state.replicating:
+            return work.done(outcome)
+    return work.failed("the setting was changed, but its replication did not adopt it in time")
+
+
+def _release_commits(work: AnyWork) -> StepResult:
+    """Make a primary write an event that is acknowledged, which releases all waiting commits."""
+    try:
+        work.send_all(work.command.step.operations)
+    except ServerTimeout as silent:
+        raise StepFailed(f"commits still wait: {describe(silent)}", work.command.step.operations) from None
+    return work.done("commits are acknowledged")
+
+
+def disable_wait(work: AnyWork) -> None:
+    """Disable the wait for acknowledgements on a replica, which may have started with it as a primary."""
+    if read_semi_sync(work.session, work.instance).semi_sync.source_enabled:
+        work.send_all((SetSemiSync(source=False),))
+
+
+def promote(work: AnyWork) -> StepResult:
+    """Remove replication from a server, or keep only that of its co-primary, and make it writable."""
+    step, state = work.command.step, work.read()
+    in_pair = step.source is not None
+    settled = all(
+        channel.source == step.source and channel.io_state is not ThreadState.OFF for channel in state.channels
+    )
+    if settled and state.read_only is False and not state.super_read_only:
+        admit_writes(work)
+        return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
+    switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
+    # From the new reading: an earlier attempt or a catch-up may have changed the channels.
+    rest = sequences.remove_channels(state) if step.source is None else sequences.restore_pair(state, step.source)
+    work.session.unpromoted, is_writable = state.read_only is True, False
+    try:
+        work.send_all(switches, (*writable, *rest))
+        if not in_pair and not work.session.dialect.mariadb:
+            end_waiting_appliers(work)  # Everything that was completely received is applied by now.
+        if locked := release_read_lock(work):
+            raise StillReadOnly(f"it is still read-only: {locked}", (*writable, *rest))
+        work.session.unpromoted = False
+        work.send_all(writable, rest)
+        is_writable = True
+        admit_writes(work, rest)
+    except StepFailed as failed:
+        return PromoteResult(
+            work.number,
+            StepState.FAILED,
+            error=failed.error,
+            remaining=work.sql(*failed.remaining),
+            unpromoted=isinstance(failed, StillReadOnly),
+            refused=not is_writable,
+        )
+    began = time.monotonic()
+    if state.channels and not in_pair:
+        work.credentials.remember(work.session, state.channels[0].name, work.command.recovery.cluster_id)
+    problem = _send_without_waiting(work, rest, in_pair=in_pair)
+    reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
+    outcome = f"writable; but {problem}" if problem else "writable"
+    result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
+    return replace(result, since=timedelta(seconds=time.monotonic() - began))
+
+
+def _with_events(work: AnyWork, result: PromoteResult) -> PromoteResult:
+    """Enable the scheduled events for which there is time; return the result with what is left."""
+    problem, events_left = _enable_events(work, _EVENTS_S)
+    return replace(result, outcome=f"{result.outcome}; but {problem}", events_left=events_left) if problem else result
+
+
+def _enable_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
+    """Enable the step's scheduled events; return what was not done, if anything, and whether for lack of time.
+
+    An event must still have the definer from the plan. Whoever may write events could replace one of an administrator
+    shortly before a promotion, and it would run with the privileges of that administrator.
+    """
+    events = work.command.step.operations_of(EnableEvent)
+    rows = work.session.query(_EVENTS)[0] if events else ()
+    disabled = {EnableEvent(str(row["db"]), str(row["name"]), str(row["definer"])) for row in rows}
+    began_s = time.monotonic()
+    for event in filter(disabled.__contains__, events):
+        if time.monotonic() - began_s > within_s:
+            return "further scheduled events are enabled after that", True
+        if problem := _send_without_waiting(work, (event,)):
+            return problem, False
+    return "", False
+
+
+def _send_without_waiting(work: AnyWork, operations: Operations, *, in_pair: bool = False) -> str:
+    """Send the remaining statements after a server is writable; it stays so if they fail.
+
+    Return what was not done and why, or nothing. The server is not published yet, so slow statements continue in the
+    background, and the rest is left to a later step. A co-primary that must replicate from the other one again has no
+    such later step.
+    """
+    for index, operation in enumerate(operations):
+        remaining, is_last = work.sql(*operations[index:]), index == len(operations) - 1
+        try:
+            ended = work.send_or_leave(operation, work.limits.stopping if in_pair and not is_last else None)
+        except (StatementFailed, PrivilegeMissing) as error:
+            return f"{remaining[0]}: {describe(error)}, and there remains: {'; '.join(remaining)}"
+        if not ended and not is_last:
+            return f"{remaining[0]} takes long, and there remains: {'; '.join(remaining)}"
+    return ""
+
+
+def make_writable(work: AnyWork) -> StepResult:
+    """Make a read-only primary writable; a server that has become a replica is not changed."""
+    state = work.read()
+    if state.channels_in_use:
+        sources = ", ".join(str(channel.source) for channel in state.channels)
+        return work.failed(f"it replicates from {sources}: it is no longer a primary")
+    if state.read_only is False and not state.super_read_only:
+        admit_writes(work)
+        return work.done("it was already writable")
+    writable = work.command.step.operations
+    if work.command.recovery.kind is RecoveryKind.RESTARTED_PRIMARY and not is_as_started(work.session, state):
+        raise StepFailed("it was made read-only after its start, and stays read-only", writable)
+    work.send_all(writable)
+    admit_writes(work)
+    return work.done("writable")
+
+
+def detach(work: AnyWork) -> StepResult:
+    """Remove leftover replication from a new primary, or keep a lost replica from its former source."""
+    is_primary = work.instance.key == work.command.recovery.successor
+    return _finish_promotion(work) if is_primary else _detach(work, work.command.source)
+
+
+def _finish_promotion(work: AnyWork) -> StepResult:
+    if not work.session.dialect.mariadb:
+        end_waiting_appliers(work)
+    removal = [operation for operation in work.command.step.operations if not isinstance(operation, EnableEvent)]
+    try:
+        work.send_all(removal)
+    except StepFailed as failed:
+        return work.later(failed)
+    if problem := _enable_events(work, _LATER_EVENTS_S)[0]:
+        return work.failed(f"some scheduled events remain disabled: {problem}")
+    return work.done("no longer has a source" if removal else "its scheduled events are enabled")
+
+
+def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
+    """Keep a replica from connecting to its source, and preserve its relay log if that is not applied."""
+    state = work.read()
+    channel = channel_from(state, source)
+    if channel is None:
+        return work.done(f"it does not replicate from {source}")
+    if channel.io_state is not ThreadState.OFF:
+        work.send_all(sequences.stop_receiving(state, source))
+    state = when_applied(work, source)
+    if outcome := kept(state, source):
+        return work.done(outcome, remaining=salvage(state, source))
+    stop, change = sequences.detach(state, source)
+    work.send_all((stop,), (change,))
+    channel = channel_from(work.read(), source)
+    if channel is not None and channel.executed_position is not None and change.needs_position:
+        change = change.at(channel.executed_position)
+    work.send_all((change,))
+    return work.done(f"points at //{source} instead of {source}")

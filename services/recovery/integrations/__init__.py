@@ -1,0 +1,1 @@
+"""Adapters for systems outside primacy: hooks, key-value stores, ProxySQL, notifications, traces and metrics."""

@@ -1,0 +1,1 @@
+"""Notifications: their texts and targets (`messages.py`), and their delivery (`notifier.py`)."""

@@ -1,0 +1,203 @@
+"""Sends messages to people. No recovery waits for one.
+
+The node that ended a recovery sends the message about it at once. It may die first, so the leader sends what the group
+has not recorded as sent. Each message that a target accepted is in the audit log, which is replicated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import math
+import os
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final, NoReturn, Protocol
+
+from services.recovery.core.trace import trace_ids
+from services.recovery.integrations.hooks.caller import run_program
+from services.recovery.integrations.notifications.messages import Notification, Severity, Target, digest
+from services.recovery.integrations.notifications.send import VARIABLE
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.interpreter import PYTHON
+from services.shared.runtime.logs import log_with
+
+log = logging.getLogger(__name__)
+
+_TIMEOUT: Final = timedelta(seconds=30)
+_PAUSES_S: Final = (0.0, 5.0, 30.0, 120.0)
+"""Pause before each attempt to send a message."""
+_MOST_WAITING: Final = 1_000
+"""Messages that wait for one target; further ones are only logged."""
+_MOST_SINGLE: Final = 5
+"""More messages than this that wait for a target are sent as one: a lost data centre is many events."""
+_TYPES: Final = {Severity.INFO: "success", Severity.WARNING: "warning", Severity.CRITICAL: "failure"}
+_MOST_KNOWN: Final = 10_000
+"""Events that are remembered, the latest ones."""
+_SAME: Final = timedelta(hours=1)
+"""A problem that returns within this time counts as the same event."""
+_PERIOD_S: Final = 5.0
+SETTLE_S: Final = _TIMEOUT.total_seconds()
+"""How long a new leader waits before it sends: an attempt of the former one has ended by then."""
+
+
+Waiting = tuple[str, Notification]
+"""A message with its key."""
+Send = Callable[[Target, Notification], Awaitable[str]]
+"""Sends a message once; returns why it failed, or an empty text."""
+
+
+class SentMessages(Protocol):
+    """The messages that the group has sent, by a key for event and target."""
+
+    async def recent(self) -> Mapping[str, datetime]:
+        """Return those of the last day, with the time.
+
+        Raises:
+            DependencyUnavailable: Consensus does not respond.
+        """
+
+    def note(self, key: str, notification: Notification) -> None:
+        """Record that a target accepted a message; never waits."""
+
+
+class Notifier:
+    """Sends messages to the configured targets, one process for each."""
+
+    def __init__(
+        self,
+        targets: Sequence[Target],
+        links: Sequence[str],
+        sent: SentMessages,
+        leads: Callable[[], bool],
+        send: Send | None = None,
+    ) -> None:
+        """Create the notifier.
+
+        Args:
+            links: URLs of pages about a recovery, with `{recovery_id}` or `{trace_id}`.
+            send: Sends a message once; None = by Apprise.
+        """
+        self._targets = targets
+        self._links = links
+        self._sent = sent
+        self._leads = leads
+        self._send = send or send_now
+        self._told: dict[str, datetime] = {}
+        self._waiting = [(target, asyncio.Queue[Waiting](_MOST_WAITING)) for target in targets]
+
+    def send(self, notification: Notification) -> None:
+        """Send a message to all targets that want it and have not got it, without waiting."""
+        for number, (target, waiting) in enumerate(self._waiting, start=1):
+            key = f"{notification.event} > {target.name} {number}"
+            if target.wants(notification) and self._is_new(key, notification.begin_time):
+                try:
+                    waiting.put_nowait((key, self._linked(notification)))
+                except asyncio.QueueFull:
+                    log.error(
+                        "recovery.notification_dropped", extra={"target": target.name, "title": notification.title}
+                    )
+
+    def _is_new(self, key: str, begin_time: datetime | None) -> bool:
+        """Return whether no message about an event was sent; it counts as sent from now on, as long as it lasts."""
+        now, told = utc_now(), self._told.pop(key, None)
+        self._told[key] = now
+        if len(self._told) > _MOST_KNOWN:
+            del self._told[next(iter(self._told))]
+        return told is None or told < min(begin_time or now, now - _SAME)
+
+    def _linked(self, notification: Notification) -> Notification:
+        if notification.recovery is None:
+            return notification
+        recovery_id, trace_id = notification.recovery.recovery_id, f"{trace_ids(notification.recovery)[0]:032x}"
+        links = (each.format(recovery_id=recovery_id, trace_id=trace_id) for each in self._links if each)
+        return replace(notification, lines=(*notification.lines, *links))
+
+    async def send_test(self, example: Notification) -> list[tuple[Target, str]]:
+        """Send an example to every target; return why it failed, or an empty text, for each."""
+        problems = await asyncio.gather(*(self._send(target, self._linked(example)) for target in self._targets))
+        return list(zip(self._targets, problems, strict=True))
+
+    async def run(self) -> None:
+        """Send messages until cancelled; a target that does not respond does not delay the others."""
+        async with asyncio.TaskGroup() as tasks:
+            for target, waiting in self._waiting:
+                tasks.create_task(self._serve(target, waiting))
+
+    async def _serve(self, target: Target, waiting: asyncio.Queue[Waiting]) -> NoReturn:
+        """Send the messages for one target in order; if many have gathered, as one."""
+        while True:
+            found = [await waiting.get()]
+            while not waiting.empty():
+                found.append(waiting.get_nowait())
+            for batch in [found] if len(found) > _MOST_SINGLE else [[each] for each in found]:
+                await self._deliver(target, batch)
+
+    async def _deliver(self, target: Target, batch: Sequence[Waiting]) -> None:
+        notification = digest([each for _, each in batch])
+        name, title, problem = target.name, notification.title, ""
+        log_with(recovery_id="" if notification.recovery is None else notification.recovery.recovery_id)
+        for attempt, pause_s in enumerate(_PAUSES_S):
+            await asyncio.sleep(pause_s)
+            if attempt and not self._leads():
+                problem += "; the new leader tries again"
+                break
+            problem = await self._send(target, notification)
+            if not problem:
+                for key, each in batch:
+                    self._sent.note(key, each)
+                log.info("recovery.notification_sent", extra={"target": name, "title": title})
+                return
+        log.error("recovery.notification_failed", extra={"target": name, "title": title, "problem": problem})
+
+    async def watch(
+        self,
+        events: Callable[[], Awaitable[Iterable[Notification]]],
+        settle_s: float = SETTLE_S,
+        period_s: float = _PERIOD_S,
+    ) -> NoReturn:
+        """Send messages about all current events while this node leads, until cancelled.
+
+        Args:
+            events: Returns a message for each; raises `DependencyUnavailable`.
+            settle_s: How long to wait after this node has become the leader.
+        """
+        led_since_s, is_known = math.inf, False
+        while True:
+            await asyncio.sleep(period_s)
+            if not self._leads():
+                led_since_s, is_known = math.inf, False
+                continue
+            led_since_s = min(led_since_s, time.monotonic())
+            if time.monotonic() - led_since_s < settle_s:
+                continue
+            try:
+                if not is_known:
+                    self._told, is_known = {**self._told, **await self._sent.recent()}, True
+                for each in await events():
+                    self.send(each)
+            except DependencyUnavailable as error:
+                log.debug("recovery.notifications_wait", extra={"problem": str(error)})
+
+
+def _one_line(text: str) -> str:
+    """Return a text of a message without line breaks, with which a server could forge lines such as `To do: …`."""
+    return "".join(each if each.isprintable() else " " for each in text)
+
+
+async def send_now(target: Target, notification: Notification) -> str:
+    """Send a message once; return why it failed, or an empty text."""
+    message = {
+        "url": target.url,
+        "title": _one_line(notification.title),
+        "body": "\n".join(map(_one_line, notification.lines)),
+        "type": _TYPES[notification.severity],
+    }
+    environment = {**os.environ, VARIABLE: json.dumps(message)}
+    program = (*PYTHON, "-m", "services.recovery.integrations.notifications.send")
+    outcome = await run_program(program, environment, _TIMEOUT)
+    return "" if outcome.succeeded else outcome.text.replace(target.url, target.name)

@@ -1,0 +1,105 @@
+"""Consul as a `KeyValueStore`: a read is one call, a write one transaction (Consul 0.7 or later)."""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final
+
+import consul
+import requests
+
+from services.recovery.core.key_value_entries import TOKEN, StoredEntries, Write, key_of
+from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
+
+_ROLLED_BACK: Final = "409 "
+"""Prefix of the error text when a transaction was rolled back for any reason."""
+_STALE: Final = "index is stale"
+"""Part of the error text if the token has another index now."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConsulAgent:
+    """Connection settings for an agent.
+
+    Attributes:
+        ca_file: CA certificates, PEM; empty = those of the system.
+    """
+
+    host: str
+    port: int
+    tls: bool = False
+    ca_file: str = ""
+    token: str = ""
+
+
+class ConsulStore:
+    """The key-value store of one Consul agent's data centre."""
+
+    def __init__(self, name: str, agent: ConsulAgent, timeout: timedelta) -> None:
+        self.name = name
+        self._thread = ClientThread(name, timeout)
+        self._client = consul.Consul(
+            host=agent.host,
+            port=agent.port,
+            token=agent.token or None,
+            scheme="https" if agent.tls else "http",
+            verify=agent.ca_file or True,
+            connections_timeout=timeout.total_seconds(),
+        )
+        if agent.token:  # The client does not send its token with transactions.
+            self._client.http.session.headers["X-Consul-Token"] = agent.token
+
+    async def read(self, key: str) -> StoredEntries:
+        return await self._thread.run(lambda: self._read(key))
+
+    async def write(self, key: str, write: Write) -> bool:
+        return await self._thread.run(lambda: self._write(key, write))
+
+    async def close(self) -> None:
+        self._thread.close()
+        self._client.http.session.close()
+
+    def _read(self, key: str) -> StoredEntries:
+        try:
+            _, entries = self._client.kv.get(key, recurse=True)
+        except (consul.ConsulException, requests.RequestException, ValueError) as error:
+            raise self._unavailable(error) from None
+        found = {each["Key"]: each for each in entries or () if each["Key"] == key or each["Key"].startswith(f"{key}/")}
+        token = found.get(key_of(key, TOKEN))
+        values = {name.removeprefix(key).removeprefix("/"): _text(each["Value"]) for name, each in found.items()}
+        return StoredEntries(values, 0 if token is None else token["ModifyIndex"])
+
+    def _write(self, key: str, write: Write) -> bool:
+        others = {name: value for name, value in write.put.items() if name != TOKEN}
+        operations = [
+            # Index 0: only if the key does not exist.
+            _operation("cas", key_of(key, TOKEN), write.put[TOKEN], write.version),
+            *(_operation("set", key_of(key, name), value) for name, value in others.items()),
+            *(_operation("delete", key_of(key, name)) for name in write.delete),
+        ]
+        try:
+            self._client.txn.put(operations)
+        except (consul.ConsulException, requests.RequestException, ValueError) as error:
+            if str(error).startswith(_ROLLED_BACK) and _STALE in str(error):
+                return False
+            raise self._unavailable(error) from None
+        return True
+
+    def _unavailable(self, error: Exception) -> StoreUnavailable:
+        # The error text of requests has the URL, but no credentials: the token is sent in a header.
+        return StoreUnavailable(f"{self.name}: {error}")
+
+
+def _operation(verb: str, key: str, value: str | None = None, index: int | None = None) -> dict[str, Any]:
+    fields: dict[str, Any] = {"Verb": verb, "Key": key}
+    if value is not None:
+        fields["Value"] = base64.b64encode(value.encode()).decode()
+    if index is not None:
+        fields["Index"] = index
+    return {"KV": fields}
+
+
+def _text(value: bytes | None) -> str:
+    return (value or b"").decode(errors="replace")

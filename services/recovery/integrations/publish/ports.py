@@ -1,0 +1,82 @@
+"""What publishing needs from a key-value store, the loop that corrects its data, and a thread for blocking clients.
+
+Each blocking client has its own thread, so that an unreachable store delays only itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import timedelta
+from typing import Final, NoReturn, Protocol, TypeVar
+
+from services.recovery.core.key_value_entries import StoredEntries, Write
+
+_FIRST_PAUSE_S: Final = 0.2
+
+
+class StoreUnavailable(Exception):
+    """A key-value store refused or did not respond in time: the request may or may not have been executed."""
+
+
+async def keep_correct(correct: Callable[[], Awaitable[bool]], changed: asyncio.Event, interval: timedelta) -> NoReturn:
+    """Correct the data of another system after each change and at intervals; after a failure, with growing pauses.
+
+    Args:
+        correct: Returns whether the system responded.
+    """
+    pause_s, interval_s = _FIRST_PAUSE_S, interval.total_seconds()
+    while True:
+        responded = await correct()
+        pause_s = _FIRST_PAUSE_S if responded else min(2 * pause_s, interval_s)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(interval_s if responded else pause_s):
+                await changed.wait()
+                changed.clear()
+
+
+class KeyValueStore(Protocol):
+    """One key-value store. Every call ends within the timeout given at its creation, or raises `StoreUnavailable`."""
+
+    @property
+    def name(self) -> str:
+        """Its address without credentials, for messages."""
+
+    async def read(self, key: str) -> StoredEntries:
+        """Return the values at a key and directly below it, by name; see `core/key_value_entries.py`."""
+
+    async def write(self, key: str, write: Write) -> bool:
+        """Write all values, or none if the version of the token has changed; return whether they were written."""
+
+    async def close(self) -> None:
+        """Release connections and threads."""
+
+
+T = TypeVar("T")
+
+
+class ClientThread:
+    """Runs calls in order. After a timeout, a call continues in the thread until its sockets time out."""
+
+    def __init__(self, name: str, timeout: timedelta) -> None:
+        self._name = name
+        self._timeout_s = timeout.total_seconds()
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="store")
+
+    async def run(self, call: Callable[[], T]) -> T:
+        """Return the result of a call.
+
+        Raises:
+            StoreUnavailable: It timed out, or raised this error.
+        """
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await asyncio.get_running_loop().run_in_executor(self._executor, call)
+        except TimeoutError:
+            raise StoreUnavailable(f"{self._name} did not respond within {self._timeout_s:g} s") from None
+
+    def close(self) -> None:
+        """Accept no more calls; a running one ends by its own timeout."""
+        self._executor.shutdown(wait=False, cancel_futures=True)

@@ -1,0 +1,177 @@
+"""Keeps the writer hostgroups of ProxySQL servers correct, through their admin interfaces.
+
+Only the node that leads does this: an isolated node may not know the current primary. Each ProxySQL server has its own
+thread, and no recovery waits for one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final, NoReturn
+
+import pymysql
+
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.proxysql import ListedServer, WantedWriter, WriterHostgroup, changes
+from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable, keep_correct
+from services.recovery.node.state import NodeState
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_REPLACING: Final = frozenset(
+    {
+        RecoveryKind.DEAD_PRIMARY,
+        RecoveryKind.DEAD_CO_PRIMARY,
+        RecoveryKind.FORCED_FAILOVER,
+        RecoveryKind.FORCED_TAKEOVER,
+    }
+)
+"""Recoveries during which the published primary must not be used. In a switchover it is used until its successor is."""
+
+Writers = Mapping[int, WantedWriter]
+"""What hostgroups should have, by number."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProxysqlAccount:
+    """An account of the admin interface."""
+
+    user: str
+    password: Callable[[], str]
+
+
+def wanted_writers(node_state: NodeState, hostgroups: Sequence[WriterHostgroup]) -> Writers:
+    """Return what the hostgroups should have.
+
+    A hostgroup is left alone while its cluster has no published primary, or shares its alias with another one.
+    """
+    found: dict[int, WantedWriter] = {}
+    aliases = Counter(each.alias for each in node_state.primaries.values())
+    by_alias = {each.alias: each for each in node_state.primaries.values()}
+    for hostgroup in hostgroups:
+        if aliases[hostgroup.cluster] != 1:
+            continue
+        primary = by_alias[hostgroup.cluster]
+        record = node_state.open_record(primary.cluster_id)
+        recovery = None if record is None else record.recovery
+        replaced = recovery is not None and recovery.kind in _REPLACING and recovery.failed == primary.endpoint
+        found[hostgroup.number] = WantedWriter(primary.endpoint, replaced)
+    return found
+
+
+class ProxysqlServer:
+    """The admin interface of one ProxySQL server."""
+
+    def __init__(self, endpoint: str, account: ProxysqlAccount, timeout: timedelta) -> None:
+        self.name = f"proxysql://{endpoint}"
+        self._endpoint = InstanceKey.parse(endpoint)
+        self._account = account
+        self._timeout_s = timeout.total_seconds()
+        self._thread = ClientThread(self.name, 2 * timeout)
+        self._connection: pymysql.Connection[Any] | None = None
+
+    async def correct(self, writers: Writers) -> None:
+        await self._thread.run(lambda: self._correct(writers))
+
+    def close(self) -> None:
+        self._thread.close()
+
+    def _correct(self, writers: Writers) -> None:
+        try:
+            for hostgroup, wanted in writers.items():
+                listed = (self._listed(table, hostgroup) for table in ("mysql_servers", "runtime_mysql_servers"))
+                for statement in changes(hostgroup, wanted, *listed):
+                    self._run(statement)
+                    log.info("recovery.proxysql_changed", extra={"proxy": self.name, "statement": statement})
+        except (pymysql.MySQLError, OSError, ValueError) as error:
+            if self._connection is not None:
+                with contextlib.suppress(pymysql.MySQLError):
+                    self._connection.close()
+                self._connection = None
+            raise StoreUnavailable(f"{self.name}: {error}") from None
+
+    def _listed(self, table: str, hostgroup: int) -> list[ListedServer]:
+        rows = self._run(f"SELECT hostname, port, status FROM {table} WHERE hostgroup_id = {hostgroup}")  # noqa: S608
+        return [ListedServer(InstanceKey(str(host), int(port)), str(status)) for host, port, status in rows]
+
+    def _run(self, statement: str) -> Sequence[Sequence[Any]]:
+        if self._connection is None:
+            self._connection = pymysql.connect(
+                host=self._endpoint.host,
+                port=self._endpoint.port,
+                user=self._account.user,
+                password=self._account.password(),
+                connect_timeout=max(1, round(self._timeout_s)),
+                read_timeout=self._timeout_s,
+                write_timeout=self._timeout_s,
+                autocommit=None,  # Otherwise the client sends a statement that this interface need not know.
+            )
+        with self._connection.cursor() as cursor:
+            cursor.execute(statement)
+            return tuple(cursor.fetchall())
+
+
+class ProxysqlPublisher:
+    """Keeps all ProxySQL servers correct, each independently of the others."""
+
+    def __init__(
+        self,
+        servers: Sequence[ProxysqlServer],
+        writers: Callable[[], Writers],
+        version: Callable[[], object],
+        interval: timedelta,
+    ) -> None:
+        """Create the publisher.
+
+        Args:
+            writers: Returns what the hostgroups should have; nothing while this node does not lead.
+            version: Returns another value whenever `writers` may have changed.
+        """
+        self._servers = servers
+        self._writers = writers
+        self._interval = interval
+        self._version = version
+        self._seen: object = None
+        self._changed = {each.name: asyncio.Event() for each in servers}
+
+    def notice(self) -> None:
+        """Correct the servers now if they may need other writers than before."""
+        if self._servers and (version := self._version()) != self._seen:
+            self._seen = version
+            for changed in self._changed.values():
+                changed.set()
+
+    async def run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for server in self._servers:
+                    tasks.create_task(self._keep(server, self._changed[server.name]))
+        finally:
+            for server in self._servers:
+                server.close()
+
+    async def _keep(self, server: ProxysqlServer, changed: asyncio.Event) -> NoReturn:
+        told = ""
+
+        async def correct() -> bool:
+            nonlocal told
+            problem, writers = "", self._writers()
+            try:
+                if writers:
+                    await server.correct(writers)
+            except StoreUnavailable as error:
+                problem = str(error)
+            if problem != told:
+                event = "recovery.proxysql_inconsistent" if problem else "recovery.proxysql_consistent"
+                log.warning(event, extra={"proxy": server.name, "problem": problem})
+                told = problem
+            return not problem
+
+        await keep_correct(correct, changed, self._interval)

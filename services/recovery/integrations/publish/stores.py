@@ -1,0 +1,282 @@
+"""The key-value stores of this node, all updated in parallel.
+
+Every node keeps its configured stores correct: after every change of the directory, and at regular intervals. All nodes
+write the same values and never replace newer ones, so they can share a store, and wrong entries are corrected, whatever
+caused them.
+
+The clients of Consul and ZooKeeper are imported with the first store that needs them: they cost time and memory at each
+start (`python -X importtime -c "import consul, kazoo.client"`), which a node that publishes nowhere does not pay.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import logging
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Final, NoReturn
+
+import grpc
+
+from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.key_value_entries import Announcement, Newer, StoreAddress, Write, announcements, reconcile
+from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.model.step import StepState
+from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
+from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable, keep_correct
+from services.recovery.node.state import NodeState
+from services.shared.runtime.grpc_client import open_channel
+
+log = logging.getLogger(__name__)
+
+Wanted = tuple[dict[str, Announcement], dict[str, str]]
+"""The result of `announcements`."""
+
+_ATTEMPTS: Final = 5
+"""Maximum number of attempts if other writers are faster; they write the same values."""
+_FAILURES: Final = 2
+"""After this many failures the rest of a round is postponed to the next one."""
+
+Resolve = Callable[[str], Awaitable[frozenset[str] | None]]
+"""Returns all IP addresses of a host; None if they cannot be resolved now."""
+
+
+class StorePublisher:
+    """Publishes to one store."""
+
+    def __init__(
+        self,
+        store: KeyValueStore,
+        resolve: Resolve,
+        prefix: str,
+        wanted: Callable[[], Wanted],
+        interval: timedelta,
+    ) -> None:
+        """Create the publisher.
+
+        Args:
+            prefix: Prefix of all keys, without slashes at its ends.
+            wanted: Returns the expected entries by alias, and why clusters cannot be published, by cluster ID.
+        """
+        self._store = store
+        self._resolve = resolve
+        self._prefix = prefix
+        self._wanted = wanted
+        self._interval = interval
+        self._changed = asyncio.Event()
+        self._told: dict[str, str] = {}
+        self.right = False
+        """Whether all entries were correct at the last comparison."""
+
+    @property
+    def name(self) -> str:
+        return self._store.name
+
+    def notice(self) -> None:
+        self._changed.set()
+
+    async def run(self) -> NoReturn:
+        await keep_correct(self._round, self._changed, self._interval)
+
+    async def close(self) -> None:
+        await self._store.close()
+
+    async def publish(self, cluster_id: str) -> str:
+        """Update the entries of one cluster; return the result in one sentence.
+
+        Raises:
+            StoreUnavailable: The entries could not be read.
+        """
+        found, problems = self._wanted()
+        if cluster_id in problems:
+            raise StoreUnavailable(f"nothing was published: {problems[cluster_id]}")
+        own = [each for each in found.values() if each.cluster_id == cluster_id]
+        for wanted in own:
+            outcome = await self._bring_up(wanted)
+            if isinstance(outcome, Newer):
+                raise StoreUnavailable(f"nothing was written: {outcome}, which is newer than {wanted.token}")
+        said = [f"{self._prefix}/{each.alias} has {each.endpoint}, epoch {each.epoch}" for each in own]
+        return "; ".join(said)
+
+    async def _round(self) -> bool:
+        """Compare all entries once; return whether the store was reachable."""
+        found, problems = self._wanted()
+        for cluster_id, problem in problems.items():
+            self._tell(f"cluster {cluster_id}", problem)
+        failures = 0
+        for wanted in found.values():
+            try:
+                outcome = await self._bring_up(wanted)
+            except StoreUnavailable as error:
+                failures += 1
+                self._tell(f"alias {wanted.alias}", str(error))
+                if failures == _FAILURES:  # The store is unreachable, not the key: do not wait for a timeout per key.
+                    break
+            else:
+                self._tell(f"alias {wanted.alias}", str(outcome) if isinstance(outcome, Newer) else "")
+        self.right = not failures and not any(self._told.values())
+        return not failures
+
+    async def _bring_up(self, wanted: Announcement) -> Newer | None:
+        """Write until the store has the expected entries, or newer ones; return the latter."""
+        wanted = replace(wanted, addresses=await self._resolve(wanted.endpoint.host))
+        key = f"{self._prefix}/{wanted.alias}"
+        for _ in range(_ATTEMPTS):
+            outcome = reconcile(wanted, await self._store.read(key))
+            if not isinstance(outcome, Write):
+                return outcome
+            if await self._store.write(key, outcome):
+                facts = {"store": self.name, "key": key, "instance": str(wanted.endpoint), "epoch": wanted.epoch}
+                log.info("recovery.store_written", extra={**facts, "names": sorted((*outcome.put, *outcome.delete))})
+        raise StoreUnavailable(f"{self.name}: {key} was changed by other writers at every attempt")
+
+    def _tell(self, subject: str, problem: str) -> None:
+        """Log a problem once, and once when it is solved."""
+        if self._told.get(subject, "") == problem:
+            return
+        self._told[subject] = problem
+        facts = {"store": self.name, "subject": subject, "problem": problem}
+        if problem:
+            log.warning("recovery.store_inconsistent", extra=facts)
+        else:
+            log.info("recovery.store_consistent", extra=facts)
+
+
+_LONGEST: Final = timedelta(seconds=8)
+"""Longest time that a recovery waits for one store; the store is still updated afterwards."""
+
+
+class Stores:
+    """Publishes to every store independently: an unreachable store does not delay the others."""
+
+    def __init__(self, node_state: NodeState, publishers: Sequence[StorePublisher]) -> None:
+        self._node_state = node_state
+        self._publishers = {each.name: each for each in publishers}
+        self._noticed = node_state.publications
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(self._publishers)
+
+    @property
+    def right(self) -> dict[str, bool]:
+        """For each store, whether its entries were correct at the last comparison."""
+        return {name: each.right for name, each in self._publishers.items()}
+
+    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+        """Publish the new primary of a recovery in one store, and read it back; see `ports.SideEffectHandler`."""
+        number, name = command.step.number, command.step.subject
+        publisher = self._publishers.get(name)
+        if publisher is None:
+            return StepResult(number, StepState.FAILED, error=f"this node does not publish to {name}")
+        guard.check(nanoseconds(_LONGEST))
+        try:
+            async with asyncio.timeout(_LONGEST.total_seconds()):
+                return StepResult(number, StepState.DONE, await publisher.publish(command.recovery.cluster_id))
+        except StoreUnavailable as error:
+            problem = str(error)
+        except TimeoutError:
+            problem = f"{name} did not accept the update within {_LONGEST.total_seconds():g} s"
+        return StepResult(number, StepState.FAILED, error=f"{problem}; it is retried until it succeeds")
+
+    def notice(self) -> None:
+        if self._noticed != self._node_state.publications:
+            self._noticed = self._node_state.publications
+            for publisher in self._publishers.values():
+                publisher.notice()
+
+    async def run(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for publisher in self._publishers.values():
+                    tasks.create_task(publisher.run())
+        finally:
+            for publisher in self._publishers.values():
+                await publisher.close()
+
+
+def wanted_of(node_state: NodeState) -> Wanted:
+    return announcements(node_state.primaries, node_state.snapshot.clusters)
+
+
+_NO_PINGS: Final = ()
+"""etcd closes connections that send pings without an open call; every call has a deadline anyway."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreAccess:
+    """Credentials and certificates for stores; the same for all stores of a product.
+
+    Attributes:
+        ca_file: CA certificates for stores with TLS, PEM; None = those of the system.
+        consul_token: ACL token; empty = none.
+    """
+
+    timeout: timedelta = timedelta(seconds=2)
+    ca_file: Path | None = None
+    consul_token: str = ""
+    etcd_account: EtcdAccount = field(default_factory=EtcdAccount)
+
+
+def open_store(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
+    """Return a store, which connects on first use; must be called in the event loop that uses it.
+
+    Raises:
+        OSError: The file with CA certificates cannot be read.
+    """
+    match address.product:
+        case "zookeeper":
+            return _zookeeper(address, access)
+        case "etcd":
+            channel = _etcd_channel(address, access)
+            return EtcdStore(str(address), channel, access.timeout, access.etcd_account)
+        case _:
+            return _consul(address, access)
+
+
+def _zookeeper(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
+    from services.recovery.integrations.publish.zookeeper import ZookeeperStore
+
+    return ZookeeperStore(str(address), ",".join(address.hosts), access.timeout)
+
+
+def _consul(address: StoreAddress, access: StoreAccess) -> KeyValueStore:
+    from services.recovery.integrations.publish.consul import ConsulAgent, ConsulStore
+
+    host, _, port = address.hosts[0].rpartition(":")
+    agent = ConsulAgent(host, int(port), address.tls, str(access.ca_file or ""), access.consul_token)
+    return ConsulStore(str(address), agent, access.timeout)
+
+
+def _etcd_channel(address: StoreAddress, access: StoreAccess) -> grpc.aio.Channel:
+    if not address.tls:
+        return open_channel(address.hosts[0], options=_NO_PINGS)
+    authorities = access.ca_file.read_bytes() if access.ca_file is not None else None
+    return grpc.aio.secure_channel(address.hosts[0], grpc.ssl_channel_credentials(authorities))
+
+
+def system_resolver(timeout: timedelta) -> Resolve:
+    """Return a function that asks the system's resolver; a query that takes longer continues in its thread."""
+    threads = ThreadPoolExecutor(2, thread_name_prefix="resolve")
+
+    async def addresses(host: str) -> frozenset[str] | None:
+        with contextlib.suppress(ValueError):
+            return frozenset({str(ipaddress.ip_address(host))})
+        try:
+            async with asyncio.timeout(timeout.total_seconds()):
+                return await asyncio.get_running_loop().run_in_executor(threads, _ask, host) or None
+        except (OSError, TimeoutError):
+            return None
+
+    return addresses
+
+
+def _ask(host: str) -> frozenset[str]:
+    answers = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return frozenset(str(address[0]).partition("%")[0] for *_, address in answers)

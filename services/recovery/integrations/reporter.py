@@ -1,0 +1,185 @@
+"""Reports recoveries to other systems and to people: traces, metrics, messages. This never delays a recovery.
+
+Everything is derived from the record of an ended recovery. The node that ended it reports it, so the group sends one
+trace and one message.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable, Sequence
+from functools import wraps
+from typing import Final
+
+from opentelemetry.metrics import Histogram, Meter, Observation
+
+from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.hooks import HookCall, HookOutcome
+from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.model.plan import LossState
+from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
+from services.recovery.core.trace import detection_of, trace_ids, trace_of
+from services.recovery.integrations.notifications.messages import of_recovery
+from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.node.state import NodeState
+from services.recovery.ports import CallHook, SideEffectHandler
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.spans import PastSpan
+from services.shared.runtime.telemetry import add_gauge, conventional
+from services.shared.runtime.tracing import Tracing
+
+log = logging.getLogger(__name__)
+
+
+def _harmless(report: Callable[[Reporter, Record], None]) -> Callable[[Reporter, Record], None]:
+    """Return a method that logs its errors: the caller is in the middle of a recovery."""
+
+    @wraps(report)
+    def safe(reporter: Reporter, record: Record) -> None:
+        try:
+            report(reporter, record)
+        except Exception:
+            log.exception("recovery.report_failed")
+
+    return safe
+
+
+class Reporter:
+    """Reports what the group's records and findings show."""
+
+    def __init__(
+        self, node: str, node_state: NodeState, meter: Meter, tracing: Tracing | None, notifier: Notifier
+    ) -> None:
+        self._node = node
+        self._node_state = node_state
+        self._tracing = tracing
+        self._notifier = notifier
+        self._detections: dict[str, Sequence[PastSpan]] = {}
+        self._recoveries = meter.create_counter(
+            **conventional(PREFIX + "recoveries"), description="Ended recoveries, by kind and state."
+        )
+        self._phases = meter.create_histogram(
+            **conventional(PREFIX + "phase_seconds"),
+            description="Duration of the phases of recoveries, by kind and phase.",
+            explicit_bucket_boundaries_advisory=(0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0),
+        )
+        self._lost = meter.create_counter(
+            **conventional(PREFIX + "transactions_lost"),
+            description="Transactions that failovers may have lost, at most.",
+        )
+        self._unknown = meter.create_counter(
+            **conventional(PREFIX + "losses_unknown"), description="Failovers whose loss is not known."
+        )
+        self._start_at_zero()
+
+    def _start_at_zero(self) -> None:
+        """Create all series now: Prometheus does not count the increase to the first value of a new one."""
+        for kind in RecoveryKind:
+            for state in RecoveryState:
+                if state is not RecoveryState.RUNNING:
+                    self._recoveries.add(0, {"kind": kind.value, "state": state.value})
+        self._lost.add(0)
+        self._unknown.add(0)
+
+    @_harmless
+    def began(self, record: Record) -> None:
+        """Store the evidence with which a recovery began; the node that ends the recovery adds it to the trace."""
+        state, failed = self._node_state, record.recovery.failed
+        if self._tracing is not None:
+            self._detections[record.recovery.recovery_id] = detection_of(
+                state.snapshot.instances.get(failed), state.findings.get(failed), utc_now()
+            )
+
+    @_harmless
+    def ended(self, record: Record) -> None:
+        """Report an ended recovery, if this node ended it."""
+        recovery = record.recovery
+        detection = self._detections.pop(recovery.recovery_id, ())
+        if recovery.node != self._node:
+            return
+        self._count(recovery)
+        if self._tracing is not None and (trace := trace_of(recovery, detection)) is not None:
+            self._tracing.record(*trace_ids(recovery), trace, int(recovery.parent_span_id or "0", 16))
+        notification = of_recovery(recovery)
+        if notification is not None:
+            self._notifier.send(notification)
+
+    def _count(self, recovery: Recovery) -> None:
+        kind = recovery.kind.value
+        self._recoveries.add(1, {"kind": kind, "state": recovery.state.value})
+        for phase in recovery.phases:
+            self._phases.record(phase.elapsed.total_seconds(), {"kind": kind, "phase": phase.phase})
+        if recovery.loss is not None and recovery.kind.begins_with_freeze:
+            self._lost.add(recovery.loss.transaction_count or 0)
+            self._unknown.add(int(recovery.loss.state is LossState.UNKNOWN))
+
+
+PREFIX: Final = "primacy_recovery_"
+SECONDS: Final = (0.01, 0.05, 0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0)
+"""Histogram buckets: a store responds within the first ones, a hook may take minutes."""
+
+Values = Iterable[Observation]
+
+
+class SideEffectMetrics:
+    """Counts calls of side effects, and measures their duration."""
+
+    def __init__(self, meter: Meter) -> None:
+        self._hooks = _histogram(meter, "hook_seconds", "Calls of hooks, by hook and outcome.")
+        self._stores = _histogram(
+            meter, "store_seconds", "Updates of key-value stores by recoveries, by store and outcome."
+        )
+
+    def of_hooks(self, call: CallHook) -> CallHook:
+
+        async def counted(called: HookCall) -> HookOutcome:
+            began = time.monotonic()
+            outcome = await call(called)
+            facts = {"hook": called.hook.subject, "outcome": _word(outcome.succeeded)}
+            self._hooks.record(time.monotonic() - began, facts)
+            return outcome
+
+        return counted
+
+    def of_stores(self, stores: SideEffectHandler) -> SideEffectHandler:
+
+        async def counted(command: Command, guard: LeaseGuard) -> StepResult:
+            began = time.monotonic()
+            result = await stores(command, guard)
+            facts = {"store": command.step.subject, "outcome": _word(result.state is StepState.DONE)}
+            self._stores.record(time.monotonic() - began, facts)
+            return result
+
+        return counted
+
+
+def make_gauges(
+    meter: Meter, right: Callable[[], dict[str, bool]], open_recoveries: Callable[[], int], blocked: Callable[[], int]
+) -> None:
+    """Create the gauges, which are read at each scrape.
+
+    Args:
+        right: Returns for each store whether its entries were correct at the last comparison.
+    """
+    add_gauge(
+        meter,
+        PREFIX + "store_right",
+        "Whether a key-value store has the expected entries (1) or not (0).",
+        lambda: [Observation(int(is_right), {"store": store}) for store, is_right in sorted(right().items())],
+    )
+    add_gauge(meter, PREFIX + "open", "Recoveries that have not ended.", lambda: [Observation(open_recoveries())])
+    add_gauge(
+        meter, PREFIX + "blocked", "Findings that need a recovery but are blocked.", lambda: [Observation(blocked())]
+    )
+
+
+def _histogram(meter: Meter, name: str, description: str) -> Histogram:
+    return meter.create_histogram(
+        **conventional(PREFIX + name), description=description, explicit_bucket_boundaries_advisory=SECONDS
+    )
+
+
+def _word(succeeded: bool) -> str:
+    return "succeeded" if succeeded else "failed"

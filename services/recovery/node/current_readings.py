@@ -1,0 +1,72 @@
+"""Reads the sources of replicas again before a recovery uses them.
+
+Discovery reads a replica every 5 s. A server that was re-pointed since then could be left behind, or frozen although
+the failure does not affect it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import datetime
+from typing import Final
+
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.situation import is_current
+from services.recovery.ports import Executor
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+_BUDGET_S: Final = 0.1
+"""Longest wait for the members of a cluster; those that respond later are read when the replicas are frozen."""
+
+
+def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: str) -> tuple[Instance, ...]:
+    """Return the live instances that may be replicas of a failed one: its cluster, and the replicas it reported."""
+    known = snapshot.instances.get(failed)
+    reported = known.reported_replicas if known is not None else ()
+    around = {each.key: each for each in snapshot.members(cluster_id)} if cluster_id else {}
+    around |= {key: snapshot.instances[key] for key in reported if key in snapshot.instances}
+    return tuple(each for each in around.values() if each.reading.last_check_valid and each.key != failed)
+
+
+class CurrentReadings:
+    """The topology as discovery sees it, updated with newer readings of the recovery."""
+
+    def __init__(self, snapshot: Callable[[], TopologySnapshot], executor: Executor) -> None:
+        self._snapshot = snapshot
+        self._executor = executor
+        self._read: dict[InstanceKey, Instance] = {}
+
+    def snapshot(self) -> TopologySnapshot:
+        """Return the topology with the newest reading of each server."""
+        snapshot = self._snapshot()
+        newer = [each for each in self._read.values() if _is_newer(each, snapshot.instances.get(each.key))]
+        return snapshot.with_instances(newer) if newer else snapshot
+
+    async def renew(self, recovery: Recovery, now: datetime) -> None:
+        """Read the live members of a cluster in parallel, except those with a recent reading.
+
+        Replicas of the failed instance that are about to be frozen are not read either: that step checks their source.
+        A server that does not respond keeps its last reading; the step that needs it will report the error.
+        """
+        snapshot = self._snapshot()
+        failed, known = recovery.failed, snapshot.instances.get(recovery.failed)
+        frozen = {each.key for each in snapshot.direct_replicas(failed)} if recovery.kind.begins_with_freeze else set()
+        around = members_around(snapshot, failed, recovery.cluster_id)
+        old = [each for each in around if each.key not in frozen and not is_current(each, known, now)]
+        if not old:
+            return
+        reading = [asyncio.ensure_future(self._executor.read(each)) for each in old]
+        done, late = await asyncio.wait(reading, timeout=_BUDGET_S)
+        for each in late:
+            each.cancel()
+        read = (each.result() for each in done)
+        self._read.update({each.key: each for each in read if each.reading.last_check_valid})
+
+
+def _is_newer(read: Instance, known: Instance | None) -> bool:
+    seen = known.reading.last_seen_time if known is not None else None
+    assert read.reading.last_seen_time is not None
+    return seen is None or read.reading.last_seen_time > seen

@@ -1,0 +1,214 @@
+"""Decides what recovery may change: the policies in the registry, limited by the mode of this node.
+
+It is checked three times: by the gates before a recovery starts, when a new primary is chosen, and before each step
+that changes a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested.
+
+Operators set policies and acknowledge recoveries through `OperatorActions`, for all nodes at once.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping
+from copy import deepcopy
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from primacy.consensus.v1 import registry_pb2 as pb
+
+from services.recovery.core.gates.registry_gates import Brake, brake_of, remedy_of
+from services.recovery.core.model.errors import ObserveOnly
+from services.recovery.core.model.plan import FailoverPlan
+from services.recovery.core.model.recovery import RecoverySelection
+from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.node.state import NodeState
+from services.recovery.ports import Consensus
+from services.shared.registry.items import Registry, Scope, author, holds_at
+from services.shared.registry.policy import (
+    Mode,
+    Policy,
+    effective_policy,
+    values_of,
+)
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+HARMLESS: Final = frozenset({StepKind.PREFLIGHT, StepKind.CHOOSE, StepKind.PUBLISH, StepKind.VERIFY})
+"""Steps that change no server."""
+_FINISHING: Final = frozenset({StepKind.REPOINT, StepKind.RESTORE})
+"""Steps that are allowed while recoveries are disabled: a promotion or a rollback must not remain incomplete."""
+
+
+@dataclass(frozen=True, slots=True)
+class _CachedTopology:
+    """A topology with its registry data, and how long it is valid."""
+
+    snapshot: TopologySnapshot
+    registry: Registry
+    until: datetime | None
+    result: TopologySnapshot
+
+
+class Policies:
+    """Returns the effective policies from what this node knows."""
+
+    def __init__(self, node_state: NodeState, defaults: PlanningPolicy = DEFAULT_POLICY) -> None:
+        """Use `defaults` where no policy sets a field; no policy can exceed their mode."""
+        self._node_state = node_state
+        self._defaults = defaults
+        self._topology: _CachedTopology | None = None
+        self._cache: dict[tuple[str, InstanceKey | None], PlanningPolicy] = {}
+        self._cache_of: Registry | None = None
+
+    def policy(self, cluster_id: str = "", instance: InstanceKey | None = None) -> PlanningPolicy:
+        """Return the policy of a cluster, or of an instance of it; without both, of all clusters."""
+        registry, scope = self._node_state.registry, (cluster_id, instance)
+        if registry is not self._cache_of:
+            self._cache, self._cache_of = {}, registry
+        if scope not in self._cache:
+            self._cache[scope] = effective_policy(registry.policies, self._defaults, cluster_id, instance)
+        return self._cache[scope]
+
+    def policy_with(self, stored: pb.Policy, cluster_id: str, instance: InstanceKey | None) -> Policy:
+        """Return the policy of a cluster or an instance, including one that was just set."""
+        policies = {**self._node_state.registry.policies, Scope.of(stored): stored}
+        return effective_policy(policies, self._defaults, cluster_id, instance)
+
+    @property
+    def brake(self) -> Brake:
+        return brake_of(self._node_state.registry.settings, len(self._node_state.primaries))
+
+    def topology(self) -> TopologySnapshot:
+        """Return the topology as discovery sees it, with the registry data of its instances."""
+        now, snapshot, registry, cached = (
+            utc_now(),
+            self._node_state.snapshot,
+            self._node_state.registry,
+            self._topology,
+        )
+        if cached is None or cached.registry is not registry or (cached.until is not None and now >= cached.until):
+            cached = self._topology = _CachedTopology(
+                snapshot, registry, registry.next_change(now), registry.over(snapshot, now)
+            )
+        elif cached.snapshot is not snapshot:
+            result = registry.over(snapshot, now, (cached.snapshot, cached.result))
+            cached = self._topology = replace(cached, snapshot=snapshot, result=result)
+        return cached.result
+
+    def planning(self, cluster_id: str, *, automatic: bool) -> PlanningPolicy:
+        return replace(self.policy(cluster_id), hands_off=self._hands_off(automatic=automatic))
+
+    def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:
+        """Raise an error unless servers in this scope may be changed."""
+        policy = self.policy(cluster_id, instance)
+        if policy.mode is not Mode.ACT:
+            raise ObserveOnly(policy.mode.value, policy.source_of("mode"), remedy_of(policy.scope_of("mode")))
+
+    def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
+        return self.policy(cluster_id, instance).mode is Mode.ACT
+
+    def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:
+        """Return why a step may not run now; empty if it may.
+
+        Args:
+            instance: The server that it changes; None = none.
+        """
+        if step.kind in HARMLESS or instance is None:
+            return ""
+        policy = self.policy(cluster_id, instance.key)
+        if policy.mode is not Mode.ACT:
+            return f"the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
+        switch = self._node_state.registry.recoveries_off
+        if automatic and switch is not None and step.kind not in _FINISHING:
+            return f"automatic recoveries are disabled by {author(switch.written)}"
+        return ""
+
+    def refused_in(self, planned: FailoverPlan) -> FailoverPlan:
+        """Return a plan that marks the steps whose statements policy forbids."""
+        return replace(planned, steps=tuple(self._marked(step, planned.cluster_id) for step in planned.steps))
+
+    def _marked(self, step: Step, cluster_id: str) -> Step:
+        if step.instance is None or not step.statements:
+            return step
+        policy = self.policy(cluster_id, step.instance)
+        if policy.mode is Mode.ACT or policy.scope_of("mode") != Scope(instance=step.instance):
+            return step
+        refused = f"not sent: the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
+        return replace(step, outcome="; ".join(filter(None, (step.outcome, refused))))
+
+    def _hands_off(self, *, automatic: bool) -> Mapping[InstanceKey, str]:
+        registry, now = self._node_state.registry, utc_now()
+        by_policy = {
+            scope.instance: f"policy of {scope} is `{mode.value}`, set by {author(policy.written)}"
+            for scope, policy in registry.policies.items()
+            if scope.instance is not None and (mode := values_of(policy).get("mode", Mode.ACT)) is not Mode.ACT
+        }
+        in_maintenance = {
+            scope.instance: f"it is in maintenance by {author(maintenance.written)}"
+            for scope, maintenance in registry.maintenances.items()
+            if scope.instance is not None and automatic and holds_at(maintenance, now)
+        }
+        return {**in_maintenance, **by_policy}
+
+
+@dataclass(frozen=True, slots=True)
+class EffectiveState:
+    """The effective settings of a scope.
+
+    Attributes:
+        switch: The setting that disables all automatic recoveries; None = they are enabled.
+        paused_until: When the pause by the brake ends; None = automatic promotions are not paused.
+    """
+
+    policy: Policy
+    switch: pb.Setting | None
+    brake: Brake
+    paused_until: datetime | None
+
+
+class OperatorActions:
+    """Stores decisions, and returns the effective ones."""
+
+    def __init__(self, node_state: NodeState, policies: Policies, consensus: Consensus) -> None:
+        self._node_state = node_state
+        self._policies = policies
+        self._consensus = consensus
+
+    async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
+        """Acknowledge recoveries; return how many were not acknowledged before.
+
+        Args:
+            which: A cluster may be named by its exact alias.
+        """
+        resolved = replace(which, cluster_id=self._node_state.cluster_of(which.cluster_id))
+        return await self._consensus.acknowledge(owner, comment, resolved)
+
+    async def set_policy(
+        self, request_id: str, policy: pb.Policy, expire_after: timedelta | None
+    ) -> tuple[pb.Policy, Policy]:
+        """Set the policy of a scope; return it with the settings that are now effective there."""
+        requested = deepcopy(policy)
+        if policy.cluster_id:
+            requested.cluster_id = self._node_state.cluster_of(policy.cluster_id)
+        scope = Scope.of(requested)
+        stored = await self._consensus.set_policy(request_id or str(uuid.uuid4()), requested, expire_after)
+        return stored, self._policies.policy_with(stored, self._cluster_of(scope), scope.instance)
+
+    def standing(self, cluster: str, instance: InstanceKey | None) -> EffectiveState:
+        """Return the effective settings of a cluster (ID or exact alias) or an instance, else global ones."""
+        scope = Scope(self._node_state.cluster_of(cluster), instance)
+        brake = self._policies.brake
+        return EffectiveState(
+            self._policies.policy(self._cluster_of(scope), instance),
+            self._node_state.registry.recoveries_off,
+            brake,
+            brake.until(self._node_state.records.values(), utc_now()),
+        )
+
+    def _cluster_of(self, scope: Scope) -> str:
+        known = self._node_state.snapshot.instances.get(scope.instance) if scope.instance is not None else None
+        return scope.cluster_id or (known.cluster_id if known is not None else "")

@@ -1,5 +1,0 @@
-"""Publishes the primary of each cluster in key-value stores, and corrects wrong entries.
-
-`core/announcements.py` computes the expected entries and the necessary changes. There is one adapter for each kind of
-store; `stores.py` updates them after every change, and at regular intervals.
-"""

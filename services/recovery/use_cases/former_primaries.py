@@ -1,0 +1,324 @@
+"""Ensures that the published primary is writable and that former primaries are not.
+
+Writable former primaries are made read-only; the others may rejoin. A primary that came back read-only from a restart
+is made writable. If the published primary is read-only for another reason, an operator may have moved the role. A
+setting made on a running server is respected; the startup value of a server is not a decision about its role.
+
+A hung primary that was replaced is still writable when it continues. Discovery would notice this only at its next
+probe, too late for connected applications. So a query waits at each of these servers, on a session that was opened
+before it hung, else on a long connection attempt. When it is answered, the statement planned by the failover is sent
+immediately and makes the server read-only. After that, an ordinary recovery is registered and fences it under the
+lease; it reuses the open session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from types import TracebackType
+from typing import Final, Self
+
+from services.recovery.core.directory import (
+    absent_formers,
+    is_present,
+    locked_out_primaries,
+    returned_primaries,
+    stranded_replicas,
+    waiting_formers,
+    without_writer,
+)
+from services.recovery.core.gates.earlier_recoveries import (
+    fenced_by_other_recoveries,
+    fenced_time,
+    planned_lock_out,
+    tried_again_at,
+)
+from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, Step
+from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
+from services.recovery.core.procedures.dry_run import plan
+from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.situation import Situation
+from services.recovery.node.node import RecoveryNode
+from services.recovery.use_cases.new_recoveries import fence_of_former, rejoin, reopening
+from services.recovery.use_cases.recoveries import Recoveries
+from services.shared.registry.policy import Mode
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_PAUSE: Final = timedelta(seconds=0.5)
+"""Pause between two checks of a cluster without a writable primary: discovery must read changed servers first."""
+_PLAN_AGAIN: Final = timedelta(seconds=5)
+"""Pause between two plans for a server whose rejoin failed: comparing GTID sets may take long."""
+
+
+class FormerPrimaries:
+    """Starts recoveries of former and restarted primaries; call `look` after every change while this node may act."""
+
+    def __init__(
+        self, node: RecoveryNode, recoveries: Recoveries, held_back: Callable[[PublishedPrimary], str]
+    ) -> None:
+        """Create the component; `held_back` returns the gate that blocks a failover of a primary, or nothing."""
+        self._held_back = held_back
+        self._node = node
+        self._state = node.state
+        self._policies = node.policies
+        self._recoveries = recoveries
+        self._looked: dict[str, datetime] = {}
+        self._planned: dict[InstanceKey, datetime] = {}
+
+    def look(self) -> None:
+        node_state, topology = self._state, self._policies.topology()
+        records = tuple(node_state.records.values())
+        returned = returned_primaries(topology, node_state.primaries, node_state.passed_over, records)
+        locked_out = locked_out_primaries(topology, node_state.primaries, records)
+        for primary, instance in (*returned, *locked_out):
+            self.fence(primary, instance)
+        for cluster_id, key in fenced_by_other_recoveries(records):
+            if cluster_id in node_state.primaries and key in topology.instances:
+                self.fence(node_state.primaries[cluster_id], topology.instances[key])
+        for primary, writers in without_writer(topology, node_state.primaries):
+            self._look_at(primary, writers)
+        left_behind = stranded_replicas(topology, node_state.primaries)
+        for primary, instance in (*waiting_formers(topology, node_state.primaries), *left_behind):
+            if self._may_rejoin(primary, instance):
+                self._recoveries.start(primary.cluster_id, partial(self._rejoin, primary, instance))
+
+    def _look_at(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
+        """Handle a cluster whose primary is not writable, at most once per pause."""
+        if self._state.open_record(primary.cluster_id) is not None:
+            for instance in writers:
+                if not self._is_left_alone(primary, instance):
+                    self._recoveries.note_return(instance)
+            return
+        now, last = utc_now(), self._looked.get(primary.cluster_id)
+        if last is not None and now < last + _PAUSE:
+            return
+        self._looked[primary.cluster_id] = now
+        if writers:
+            self._recoveries.start(primary.cluster_id, partial(self._fence_without_primary, primary, writers))
+        elif recovery := self._after_restart(primary):
+            self._recoveries.start(primary.cluster_id, partial(self._run_if_as_started, recovery))
+
+    async def _fence_without_primary(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
+        """Fence former primaries that started writable, although the current primary is not writable either."""
+        present = self._state.snapshot.instances.get(primary.endpoint, Instance(primary.endpoint))
+        if present.reading.last_check_valid and not await self._node.executor.is_as_started(present):
+            return  # An operator made it read-only, perhaps to move the role.
+        for instance in writers:
+            if not self._is_left_alone(primary, instance) and await self._node.executor.is_as_started(instance):
+                await self._fence(primary, instance)
+
+    def _after_restart(self, primary: PublishedPrimary) -> Recovery | None:
+        """Return the recovery of a read-only primary: it is reopened, or replaced if it has lost transactions."""
+        situation = self._node.situation(primary.endpoint, automatic=True)
+        instance, recovery = situation.primary, reopening(self._node, primary)
+        if not instance.reading.last_check_valid or self._is_left_alone(primary, instance) or why_role_moved(situation):
+            return None
+        if lost := why_abandons(situation, instance):
+            if self._held_back(primary):
+                return None
+            description = f"the primary has lost transactions in a restart: {lost}"
+            recovery = replace(
+                recovery, kind=RecoveryKind.DEAD_PRIMARY, orchestrator_code="DeadMaster", description=description
+            )
+        again_at = tried_again_at(tuple(self._state.records.values()), instance.key, recovery.kind)
+        is_due = again_at is None or utc_now() > again_at
+        return recovery if is_due and plan(replace(situation, kind=recovery.kind)).chosen else None
+
+    async def _run_if_as_started(self, recovery: Recovery) -> None:
+        instance = self._state.snapshot.instances.get(recovery.failed)
+        if instance is not None and await self._node.executor.is_as_started(instance):
+            await self._recoveries.run(recovery)
+
+    def lock_out(self, primary: PublishedPrimary, instance: Instance) -> tuple[Step, LeaseGuard] | None:
+        """Return the planned lock-out for a former primary that came back, or None if it must not or cannot be sent.
+
+        Its intent was recorded during the failover, so no write to the journal is needed now. Thread-safe.
+        """
+        guard = self._node.lease.guard()
+        if guard is None or not self._may_fence(primary, instance):
+            return None
+        step = planned_lock_out(tuple(self._state.records.values()), primary, instance.key, guard.token)
+        if step is None or self._policies.forbids(step, instance, primary.cluster_id, automatic=True):
+            return None
+        return step, guard
+
+    def fence(self, primary: PublishedPrimary, instance: Instance) -> bool:
+        """Start to fence a writable former primary; return False to be called again."""
+        if not self._may_fence(primary, instance):
+            return True
+        begun = self._recoveries.start(primary.cluster_id, partial(self._fence, primary, instance))
+        if not begun:  # No other recovery of the cluster can be registered: the running one fences it.
+            self._recoveries.note_return(instance)
+        return begun
+
+    def _may_fence(self, primary: PublishedPrimary, instance: Instance) -> bool:
+        """Return whether a writable former primary should be fenced now; this limits the number of attempts."""
+        if not is_present(primary, self._state.snapshot, self._state.primaries):
+            return False
+        records, read_time = tuple(self._state.records.values()), instance.reading.last_checked_time
+        fenced = fenced_time(instance.key, records)
+        if instance.takes_writes and fenced is not None and read_time is not None and read_time < fenced:
+            return False  # It was writable before a recovery fenced it.
+        again_at = tried_again_at(records, instance.key, read_time=read_time)
+        too_soon = again_at is not None and utc_now() <= again_at
+        return not too_soon and not self._is_left_alone(primary, instance)
+
+    def _is_left_alone(self, primary: PublishedPrimary, instance: Instance) -> bool:
+        mode = self._policies.policy(primary.cluster_id, instance.key).mode
+        known = self._policies.topology().instances.get(instance.key, instance)  # With its registry data.
+        downtimed = known.downtime is not None and not in_our_downtime(known)
+        forbidden = self._recoveries.forbids(primary.cluster_id, instance.key) is not None
+        return downtimed or known.maintenance is not None or mode is not Mode.ACT or forbidden
+
+    async def _fence(self, primary: PublishedPrimary, instance: Instance) -> None:
+        known = self._policies.topology().instances.get(instance.key, instance)
+        if in_our_downtime(known):  # A lost replica, but now a second writable server.
+            await self._node.side_effects.end_downtime(instance.key)
+        await self._recoveries.run(fence_of_former(self._node, primary, instance))
+
+    def _may_rejoin(self, primary: PublishedPrimary, instance: Instance) -> bool:
+        """Return whether policy allows a former primary to rejoin automatically.
+
+        A failed attempt is not repeated soon, nor while the plan would be refused: each attempt fences the server,
+        which ends its sessions.
+        """
+        policy = self._policies.policy(primary.cluster_id, instance.key)
+        if not policy.rejoin_automatically:
+            return False
+        tried = (
+            each.close_time for each in self._state.records.values()
+            if each.recovery.kind is RecoveryKind.REJOIN and each.recovery.failed == instance.key
+        )  # fmt: skip
+        last = max((time for time in tried if time is not None), default=None)
+        alone = instance.downtime is not None or instance.maintenance is not None or policy.mode is not Mode.ACT
+        allowed = self._recoveries.forbids(primary.cluster_id, instance.key) is None
+        if alone or not allowed or last is None:
+            return allowed and not alone
+        return utc_now() > last + policy.block_period and self._would_rejoin(primary, instance)
+
+    def _would_rejoin(self, primary: PublishedPrimary, instance: Instance) -> bool:
+        """Return whether another attempt to rejoin would get a valid plan, as far as is known."""
+        now, last = utc_now(), self._planned.get(instance.key)
+        if last is not None and now < last + _PLAN_AGAIN:
+            return False
+        self._planned[instance.key] = now
+        policy = self._policies.planning(primary.cluster_id, automatic=True)
+        recovery = rejoin(self._node, primary, instance)
+        topology = self._policies.topology()
+        made = plan(
+            Situation(topology, instance.key, now, policy, recovery.kind, recovery.successor, extra=recovery.extra)
+        )
+        return made.chosen is not None
+
+    async def _rejoin(self, primary: PublishedPrimary, instance: Instance) -> None:
+        await self._recoveries.run(rejoin(self._node, primary, instance))
+
+
+log = logging.getLogger(__name__)
+
+MAX_WATCHED: Final = 8
+"""Maximum number of watched servers, the most recently replaced first; discovery finds the others."""
+_AGAIN_S: Final = 0.2
+"""Pause between two attempts at a server that refuses connections: it may return within seconds."""
+_REST_S: Final = 1.0
+"""Pause after an answer: discovery needs a moment to see that the server is back."""
+_ROUND: Final = timedelta(seconds=1)
+"""Interval at which the set of open sessions at primaries is updated."""
+
+
+class FormerPrimaryWatcher:
+    """Watches each absent former primary; call `update` after every change. All watches end on exit."""
+
+    def __init__(self, node: RecoveryNode, formers: FormerPrimaries) -> None:
+        self._node = node
+        self._state = node.state
+        self._may_change = node.policies.allows_changes
+        self._formers = formers
+        self._tasks = asyncio.TaskGroup()
+        self._awake: list[tuple[int, PublishedPrimary, Instance]] = []
+        self._standing: dict[tuple[InstanceKey, int], asyncio.Task[None]] = {}
+        self._looked = utc_now()
+        self._publications = -1
+
+    async def __aenter__(self) -> Self:
+        await self._tasks.__aenter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        for task in self._standing.values():
+            task.cancel()
+        await self._tasks.__aexit__(kind, error, traceback)
+
+    def update(self) -> None:
+        """Watch all former primaries that are absent now, and stop watching the others."""
+        self._tell()
+        token = self._node.token
+        absent = self._absent() if token is not None else []
+        wanted = {(instance.key, token or 0): (primary, instance) for primary, instance in absent}
+        for place in [each for each in self._standing if each[1] != token]:
+            self._standing.pop(place).cancel()
+        for place, (primary, instance) in wanted.items():
+            task = self._standing.get(place)
+            if task is None or task.done():
+                self._standing[place] = self._tasks.create_task(self._await_answer(primary, instance, place[1]))
+        self._stand_by([instance for _, instance in absent], token)
+
+    def _stand_by(self, absent: list[Instance], token: int | None) -> None:
+        """Keep sessions open at primaries, in case one hangs; those that already hang keep theirs."""
+        node_state, now = self._state, utc_now()
+        changed = node_state.publications != self._publications
+        if not changed and self._looked <= now < self._looked + _ROUND:
+            return
+        self._publications, self._looked = node_state.publications, now
+        if token is None:
+            self._node.executor.keep_sessions((), 0)
+            return
+        known = node_state.snapshot.instances
+        guarded = (each for each in node_state.primaries.values() if self._may_change(each.cluster_id, each.endpoint))
+        present = [known[each.endpoint] for each in guarded if each.endpoint in known]
+        self._node.executor.keep_sessions([*present, *absent], token)
+
+    def _absent(self) -> list[tuple[PublishedPrimary, Instance]]:
+        absent = absent_formers(self._state.snapshot, self._state.primaries)
+        return [each for each in absent if self._may_change(each[0].cluster_id, each[1].key)][:MAX_WATCHED]
+
+    async def _await_answer(self, primary: PublishedPrimary, instance: Instance, token: int) -> None:
+        """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""
+        while self._node.token == token and self._is_absent(instance):
+            try:
+                found = await self._node.executor.await_answer(
+                    instance, token, partial(self._formers.lock_out, primary, instance)
+                )
+            except Exception:  # A hostile server may send anything; it must not end the recoveries of others.
+                log.exception("recovery.former_primary_not_read", extra={"instance": str(instance.key)})
+                await asyncio.sleep(_REST_S)
+                continue
+            if not found.reading.last_check_valid:
+                await asyncio.sleep(_AGAIN_S)
+                continue
+            facts = {"instance": str(instance.key), "cluster": primary.cluster_id, "read_only": found.read_only}
+            log.info("recovery.former_primary_answers", extra=facts)
+            if found.read_only is False:
+                self._awake.append((token, primary, found))
+                self._tell()
+            await asyncio.sleep(_REST_S)
+            return
+
+    def _tell(self) -> None:
+        """Report the servers that respond; those not handled because of another recovery are reported again."""
+        token = self._node.token
+        self._awake = [each for each in self._awake if each[0] == token and not self._formers.fence(each[1], each[2])]
+
+    def _is_absent(self, instance: Instance) -> bool:
+        return any(each.key == instance.key for _, each in absent_formers(self._state.snapshot, self._state.primaries))

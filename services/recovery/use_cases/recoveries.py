@@ -1,0 +1,392 @@
+"""The recoveries that this node runs: one per cluster, new ones and those that a former leader left open.
+
+Work on many clusters must not block the event loop, which also renews the lease. If the lease expires, every running
+recovery is interrupted and resumed: with many at once, all would be late and start again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import replace
+from datetime import datetime, timedelta
+from types import TracebackType
+from typing import Any, Final, Self
+
+from services.recovery.core.gates.registry_gates import policy_lines
+from services.recovery.core.hooks import HookPoint
+from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
+from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery, Terms
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
+from services.recovery.core.procedures.machine import Actions, RecoveryMachine, SideEffects
+from services.recovery.core.trace import trace_ids
+from services.recovery.node.node import RecoveryNode
+from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.recovery.runner import RecoveryRunner
+from services.shared.registry.items import Registry
+from services.shared.registry.policy import Mode
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
+from services.shared.runtime.logs import log_with
+from services.shared.runtime.trace_context import continue_trace
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_MOST_BREAKS: Final = 3
+"""Maximum number of attempts to continue a recovery that fails with an internal error; then it is closed."""
+_FORBIDDEN: Final = timedelta(seconds=10)
+"""How long a refusal by consensus is remembered: it may be due to a downtime that ended only by this node's clock."""
+NO_BLOCK: Final = timedelta()
+"""Block period of requested recoveries: none."""
+
+
+_SHORT_REST_S: Final = 0.2
+"""Pause on a cluster after its recovery was refused or lost its lease."""
+_LONG_REST_S: Final = 5.0
+"""Pause after a permanent refusal, such as a downtime, or after an internal error."""
+
+Work = Callable[[], Awaitable[None]]
+
+
+def _join(recovery: Recovery) -> None:
+    """Let the log lines and calls of this task belong to a recovery."""
+    trace_id, span_id = trace_ids(recovery)
+    log_with(recovery_id=recovery.recovery_id, trace_id=f"{trace_id:032x}")
+    continue_trace(trace_id, span_id)
+
+
+class Recoveries:
+    """Runs recoveries and other work on clusters in tasks. An async context manager; on exit, all are cancelled."""
+
+    def __init__(self, node: RecoveryNode, changed: Callable[[], None]) -> None:
+        """Create the component; `changed` is called whenever a recovery or other work has ended."""
+        self._node = node
+        self._changed = changed
+        self._tasks = asyncio.TaskGroup()
+        self._working: dict[str, asyncio.Task[None]] = {}
+        self._resting: set[str] = set()
+        self._running: dict[str, RecoveryRunner] = {}
+        self._breaks: Counter[str] = Counter()
+        self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
+
+    async def __aenter__(self) -> Self:
+        await self._tasks.__aenter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        for task in self._working.values():
+            task.cancel()
+        await self._tasks.__aexit__(kind, error, traceback)
+
+    @property
+    def idle(self) -> bool:
+        return not self._working
+
+    @property
+    def clusters(self) -> Collection[str]:
+        return self._working.keys()
+
+    def start(
+        self, cluster_id: str, work: Work, told: asyncio.Future[Any] | None = None, *, even_if_resting: bool = False
+    ) -> bool:
+        """Start work on a cluster unless some is running there; return whether it was started.
+
+        Args:
+            told: Called with the error if the work fails before its first result.
+            even_if_resting: Start even during the pause after an error.
+        """
+        if cluster_id in self._working or (cluster_id in self._resting and not even_if_resting):
+            return False
+        self._working[cluster_id] = self._tasks.create_task(self._run(cluster_id, work, told))
+        return True
+
+    async def _run(self, cluster_id: str, work: Work, told: asyncio.Future[Any] | None) -> None:
+        try:
+            await work()
+        except LeaseLost as lost:
+            log.warning("recovery.stopped", extra={"cluster": cluster_id, "problem": str(lost)})
+            self._tell(told, lost)
+            self._rest(cluster_id, _SHORT_REST_S)
+        except (DomainError, JournalRefused, JournalUnavailable) as refused:
+            log.warning("recovery.refused", extra={"cluster": cluster_id, "problem": str(refused)})
+            self._tell(told, refused)
+            self._rest(cluster_id, _LONG_REST_S if isinstance(refused, JournalRefused) else _SHORT_REST_S)
+        except Exception as error:  # An error in one recovery must not end the others.
+            log.error("recovery.internal_error", exc_info=error, extra={"cluster": cluster_id})
+            self._tell(told, error)
+            self._rest(cluster_id, _LONG_REST_S)
+        finally:
+            del self._working[cluster_id]
+            self._changed()
+
+    def _tell(self, told: asyncio.Future[Any] | None, error: Exception) -> None:
+        if told is not None and not told.done():
+            told.set_exception(error)
+
+    def _rest(self, cluster_id: str, rest_s: float) -> None:
+        self._resting.add(cluster_id)
+        asyncio.get_running_loop().call_later(rest_s, self._wake, cluster_id)
+
+    def _wake(self, cluster_id: str) -> None:
+        self._resting.discard(cluster_id)
+        self._changed()
+
+    async def request(self, recovery: Recovery, *, until_end: bool = False) -> Recovery:
+        """Start a requested recovery; return it as registered, or as it ended. It continues if the client disconnects.
+
+        Raises:
+            RecoveryOpen: Another recovery of the cluster is running.
+            DependencyUnavailable: The lease or the journal is not available at the moment.
+        """
+        result: asyncio.Future[Recovery] = asyncio.get_running_loop().create_future()
+
+        async def work() -> None:
+            await self.run(recovery, registered=None if until_end else result)
+            if not result.done():
+                result.set_result(self._node.state.records[recovery.recovery_id].recovery)
+
+        if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
+            other = self._node.state.open_record(recovery.cluster_id)
+            raise RecoveryOpen(recovery.cluster_id, other.recovery.recovery_id if other else "about to be registered")
+        try:
+            return await result
+        except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
+            hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
+            raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
+
+    async def run(
+        self, recovery: Recovery, block_period: timedelta = NO_BLOCK, registered: asyncio.Future[Recovery] | None = None
+    ) -> None:
+        """Register a new recovery and run it to its end.
+
+        Args:
+            block_period: How old the last promotion in its cluster must be.
+            registered: Called with the recovery as soon as it is registered.
+
+        Raises:
+            LeaseLost: The recovery was interrupted.
+            DomainError, JournalRefused: The log refused the registration or a later write.
+        """
+        _join(recovery)
+        guard = self._node.lease.guard()
+        if guard is None:
+            raise LeaseLost("the lease expired before the recovery started")
+        policy = policy_lines(self._node.policies.policy(recovery.cluster_id))
+        runner = self._runner(replace(recovery, fencing_token=guard.token, policy=policy), guard)
+        registry = self._node.state.registry
+        try:
+            actions = await runner.register(block_period, registry.policy_revision)
+        except RecoveryForbidden as forbidden:
+            if recovery.started_by == AUTOMATIC:  # A repeated request starts it again.
+                self._forbidden[recovery.cluster_id, recovery.failed] = registry, utc_now(), forbidden
+            raise
+        if registered is not None and not registered.done():
+            registered.set_result(runner.recovery)
+        await self._finish(runner, actions)
+
+    async def adopt(self, record: Record) -> None:
+        """Adopt an open recovery and continue it; after repeated internal errors it is closed in its current state."""
+        _join(record.recovery)
+        guard = self._node.lease.guard()
+        if guard is None:
+            return
+        adopted = await self._node.consensus.adopt(record.recovery.recovery_id, guard.token)
+        recovery = replace(adopted.recovery, fencing_token=guard.token, node=self._node.name)
+        try:
+            runner = self._runner(recovery, guard)
+            await self._finish(runner, await runner.resume())
+        except (LeaseLost, DomainError, JournalUnavailable):
+            raise
+        except Exception as error:
+            self._breaks[recovery.recovery_id] += 1
+            if self._breaks[recovery.recovery_id] < _MOST_BREAKS:
+                raise
+            log.exception("recovery.closed_after_errors", extra={"recovery_id": recovery.recovery_id})
+            await self._give_up(recovery.recovery_id, guard, error)
+
+    async def _give_up(self, recovery_id: str, guard: LeaseGuard, error: Exception) -> None:
+        """Close a recovery that cannot be finished: while it is open, it blocks all others of its cluster."""
+        known = (await self._node.consensus.get(recovery_id)).recovery
+        lost = [
+            replace(step, state=StepState.UNKNOWN, error="the recovery was closed after repeated errors")
+            for step in known.steps
+            if step.state is StepState.RUNNING
+        ]
+        problem = (
+            f"closed, because an internal error ended it {_MOST_BREAKS} times: {type(error).__name__}: {error};"
+            " nothing was rolled back: check which server is writable, and see the statements listed in its steps"
+        )
+        state = RecoveryState.FAILED if known.state is RecoveryState.RUNNING else known.state
+        ended = replace(known, fencing_token=guard.token, state=state, end_time=utc_now(), error=problem)
+        guard.check(0)
+        if lost:
+            await self._node.consensus.record(ended, lost)
+        self._node.state.note_record(await self._node.consensus.close(ended))
+        self._changed()
+
+    async def cancel(self, recovery_id: str, by: str) -> Recovery:
+        """Roll back a recovery; return it once the rollback has begun.
+
+        Raises:
+            TooLateToCancel: It can no longer be rolled back.
+            LeaseLost: It is not running on this node, or was interrupted.
+        """
+        runner = self._running.get(recovery_id)
+        if runner is None:
+            raise LeaseLost("it is not running on this node at the moment")
+        return await runner.cancel(by)
+
+    def preempt(self, cluster_id: str, by: str, *, promotes: bool = False) -> None:
+        """Cancel a less urgent recovery of a cluster if one is running, so that a more urgent one can start.
+
+        Args:
+            by: The more urgent recovery, as text.
+            promotes: A dead primary must be replaced, so a rejoin is cancelled too: it may copy data for hours.
+                Otherwise only topology changes are cancelled.
+        """
+        for runner in self._running.values():
+            gives_way = runner.recovery.change is not None or (promotes and runner.recovery.kind is RecoveryKind.REJOIN)
+            if runner.recovery.cluster_id == cluster_id and gives_way:
+                runner.preempt(by)
+
+    def note_return(self, instance: Instance) -> None:
+        """Let the running recovery of a cluster fence a former primary without delay."""
+        for runner in self._running.values():
+            if runner.recovery.failed == instance.key or runner.recovery.cluster_id == instance.cluster_id:
+                runner.note_return(instance)
+
+    def check_returned_primaries(self) -> None:
+        """Check whether a primary that is being replaced has come back."""
+        for runner in self._running.values():
+            failed = self._node.state.snapshot.instances.get(runner.recovery.failed)
+            if failed is not None and _takes_writes_since(failed, runner.recovery.start_time):
+                runner.note_return(failed)
+
+    async def _finish(self, runner: RecoveryRunner, actions: Actions) -> None:
+        recovery_id = runner.recovery.recovery_id
+        self._running[recovery_id] = runner
+        try:
+            record = await runner.finish(actions)
+        finally:
+            del self._running[recovery_id]
+        # Counted as closed before the journal's stream delivers the closed record.
+        self._node.state.note_record(record)
+        self._changed()
+
+    def forbids(self, cluster_id: str, instance: InstanceKey) -> RecoveryForbidden | None:
+        """Return why consensus last refused a recovery, unless the registry has changed or the reason has expired."""
+        registry, since, forbidden = self._forbidden.get((cluster_id, instance), (None, None, None))
+        recent = since is not None and utc_now() < since + _FORBIDDEN
+        return forbidden if registry is self._node.state.registry and recent else None
+
+    def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
+        policy = self._node.policies.planning(recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC)
+        side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.terms)
+        machine = RecoveryMachine(
+            recovery,
+            self._node.drain_timeout,
+            policy,
+            side_effects,
+            self._node.state.former_primaries(recovery.cluster_id),
+        )
+        return RecoveryRunner(self._node, machine, guard)
+
+    def side_effects(self, cluster_id: str, failed: InstanceKey, terms: Terms | None = None) -> SideEffects:
+        """Return the side effects of a recovery of an instance, with the options of the request."""
+        finding = self._node.state.findings.get(failed)
+        policy = self._node.policies.policy(cluster_id, failed)
+        hooks = self._node.side_effects.hooks
+        return SideEffects(
+            hooks.only(HookPoint.FENCE) if terms is not None and terms.skip_hooks else hooks,
+            self._node.side_effects.stores,
+            automatic=policy.mode is Mode.ACT,
+            description=finding.description if finding is not None else "",
+            fence_required=policy.fence_required,
+        )
+
+
+def _takes_writes_since(instance: Instance, begin: datetime | None) -> bool:
+    seen = instance.reading.last_seen_time
+    newer = begin is not None and seen is not None and seen > begin
+    return newer and instance.takes_writes
+
+
+_SLICE_S: Final = 0.005
+"""Time after which other tasks may run. The lease is valid for 0.3 s at a time, and each renewal is a message."""
+_FREE_S: Final = 0.005
+"""A complete check that takes no longer is never delayed; this covers up to a thousand instances."""
+_REST: Final = 9
+"""A longer check is followed by a pause of this many times its duration, so checks use at most a tenth of the time."""
+
+_AT_ONCE: Final = 4
+"""Maximum number of recoveries that make progress at the same time. With eight on two cores, none had ended when four
+at a time were all done."""
+_IDLE_S: Final = 3.0
+
+
+class StartSlots:
+    """Limits the number of recoveries that make progress at the same time.
+
+    One without a new step for three seconds is waiting for its servers, and does not delay others.
+    """
+
+    def __init__(self, clock_s: Callable[[], float] = time.monotonic) -> None:
+        self._clock_s = clock_s
+        self._moved: dict[str, tuple[int, float]] = {}
+
+    def free(self, progress: Mapping[str, int]) -> bool:
+        """Return whether another recovery may start.
+
+        Args:
+            progress: A number that increases with each step of a running recovery, by cluster.
+        """
+        now_s = self._clock_s()
+        known = {each: moved for each, moved in self._moved.items() if each in progress}
+        self._moved = {
+            each: moved if moved[0] == progress[each] else (progress[each], now_s) for each, moved in known.items()
+        }
+        return sum(now_s - since_s < _IDLE_S for _, since_s in self._moved.values()) < _AT_ONCE
+
+    def take(self, cluster_id: str) -> None:
+        self._moved[cluster_id] = 0, self._clock_s()
+
+
+class SurveyPace:
+    """Decides when the next check of all clusters is due, from the duration of the last one."""
+
+    def __init__(self) -> None:
+        self._begun_s = self._worked_s = 0.0
+        self._due_s = float("-inf")
+
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._due_s
+
+    @property
+    def rest_s(self) -> float:
+        return max(0.0, self._due_s - time.monotonic())
+
+    def begin(self) -> None:
+        self._begun_s, self._worked_s = time.monotonic(), 0.0
+
+    async def yield_to_loop(self) -> None:
+        """Let other tasks run if this check has not done so recently; call it between any two pieces of work."""
+        worked_s = time.monotonic() - self._begun_s
+        if worked_s >= _SLICE_S:
+            self._worked_s += worked_s
+            await asyncio.sleep(0)
+            self._begun_s = time.monotonic()
+
+    def end(self) -> None:
+        """End a check; the next one is due after a pause."""
+        now_s = time.monotonic()
+        self._worked_s += now_s - self._begun_s
+        self._due_s = now_s + _REST * self._worked_s if self._worked_s > _FREE_S else now_s

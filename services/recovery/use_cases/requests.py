@@ -1,0 +1,350 @@
+"""Requests of operators: plans, requested recoveries, and topology changes.
+
+A request bypasses the gates that protect from automatic mistakes (downtime, anti-flapping, a failed attempt), never
+those that prevent two writable servers (lease, policy, an open recovery).
+
+A request is for one epoch of its cluster: the one that the caller names, else the one at its arrival. Consensus checks
+the epoch again in the log entry that registers the recovery, so no other recovery can replace the primary in between.
+
+A topology change runs exactly the steps of its plan. Its record is that of a recovery: one at a time per cluster,
+adopted by the next leader if this one is lost, and subject to the same policies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+from services.recovery.core.change.change_context import ChangeContext, affected
+from services.recovery.core.change.planning import plan_change
+from services.recovery.core.directory import primary_to_replace, why_superseded
+from services.recovery.core.gates.registry_gates import end_of_maintenance
+from services.recovery.core.model.change import ChangePlan, ChangeRefused, ChangeRequest, InMaintenance
+from services.recovery.core.model.errors import (
+    LeaseLost,
+    NoActionableFinding,
+    NoPromotionCandidate,
+    PlanRefused,
+    RecoveryOpen,
+    RecoveryUnknown,
+    TooLateToCancel,
+)
+from services.recovery.core.model.finding import Finding, GateState
+from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
+from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.plan.planning import kind_if_dead
+from services.recovery.core.procedures.dry_run import plan
+from services.recovery.core.situation import Situation, dead_between, descendants_below
+from services.recovery.node.current_readings import members_around
+from services.recovery.node.node import RecoveryNode
+from services.recovery.use_cases.new_recoveries import recovery_of_finding, rejoin, requested_change, requested_recovery
+from services.recovery.use_cases.recoveries import Recoveries
+from services.shared.registry.items import Scope, author
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import Cluster, TopologySnapshot
+
+
+class Requests:
+    """Handles requests, and starts the requested recoveries.
+
+    Each raises `NotLeader`, `NoLeader` or `ObserveOnly` if this node may not act, `DependencyUnavailable` if the lease
+    or the journal is not available at the moment, and `RecoveryOpen` if another recovery of the cluster is running.
+    Further errors have the name of the obstacle: `ClusterUnknown`, `PlanRefused`, `TooLateToCancel`, and so on.
+    """
+
+    def __init__(
+        self, node: RecoveryNode, recoveries: Recoveries, gates: Callable[[Finding], tuple[GateState, ...]]
+    ) -> None:
+        self._node = node
+        self._state = node.state
+        self._policies = node.policies
+        self._recoveries = recoveries
+        self._gates = gates
+
+    async def start(
+        self,
+        failed: InstanceKey,
+        request_id: str,
+        terms: Terms,
+        requested_by: str,
+        expected: Precondition = UNCONDITIONAL,
+    ) -> Recovery:
+        """Start the requested recovery of an instance; return it as registered."""
+        known = self._state.records.get(request_id) if request_id else None
+        if known is not None:
+            return known.recovery
+        self._node.require_may_act()
+        failed = self._state.snapshot.known_as(failed)
+        epoch = self._require_epoch(str(failed), expected.epoch)
+        finding = self._recoverable(failed)
+        recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, requested_by)
+        return await self._start(replace(recovery, terms=terms), epoch)
+
+    async def start_on(
+        self,
+        cluster: str,
+        kind: RecoveryKind,
+        terms: Terms,
+        request_id: str,
+        requested_by: str,
+        expected: Precondition = UNCONDITIONAL,
+    ) -> tuple[Recovery, FailoverPlan | None]:
+        """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
+
+        Args:
+            cluster: Id or exact alias.
+            request_id: UUID; a repeated one returns the recovery it started first. Empty: one is made.
+        """
+        known = self._state.records.get(request_id) if request_id else None
+        if known is not None:
+            return known.recovery, None
+        self._node.require_may_act()
+        epoch = self._require_epoch(cluster, expected.epoch)
+        planned = await self.plan_on(cluster, kind, terms, expected)
+        if planned.refusal is not None or planned.chosen is None:
+            reasons = {str(each.instance): each.reason for each in planned.candidates}
+            refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
+            raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, reasons)
+        if self._known_as(expected.target) not in (None, planned.chosen):
+            reason = f"the plan has changed: {planned.chosen} would be promoted, not {expected.target}"
+            raise PlanRefused(str(planned.failed), PlanRefusal.TARGET_NOT_PROMOTABLE, reason)
+        primary, of = self._primary_of(cluster)
+        terms = replace(terms, target=self._target(primary, terms, expected))
+        recovery = requested_recovery(
+            self._node, of, primary, kind, terms, recovery_id=request_id, started_by=requested_by
+        )
+        return await self._start(recovery, epoch), planned
+
+    async def plan_on(
+        self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
+    ) -> FailoverPlan:
+        """Return the plan that `start_on` would use; changes nothing."""
+        self._require_epoch(cluster, expected.epoch)
+        primary, _ = self._primary_of(cluster)
+        situation = replace(
+            await self._refresh(primary),
+            kind=kind,
+            target=self._target(primary, terms, expected),
+            any_target=terms.choose_target,
+            start_replication=terms.start_replication,
+            catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
+        )
+        return self._dry_run(situation, terms)
+
+    def _target(self, primary: Instance, terms: Terms, expected: Precondition) -> InstanceKey | None:
+        """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
+        replica = None if expected.target is None else self._state.snapshot.at(expected.target)
+        if terms.target is None and replica is not None and primary.key in replica.sources:
+            return replica.key
+        return self._known_as(terms.target)
+
+    def epoch_of(self, cluster: str) -> int:
+        """Return the epoch of a cluster, given its ID, its alias or a member; 0 = it is unknown or not published."""
+        try:
+            primary = self._state.primaries.get(self._state.cluster_of(cluster))
+        except ClusterUnknown:
+            return 0
+        return 0 if primary is None else primary.epoch
+
+    def _require_epoch(self, cluster: str, expected: int | None) -> int:
+        """Return the epoch of a cluster, or raise `EpochChanged` if the caller saw another one."""
+        epoch = self.epoch_of(cluster)
+        if expected is not None and expected != epoch:
+            raise EpochChanged(epoch, expected)
+        return epoch
+
+    async def start_rejoin(
+        self, instance: InstanceKey, request_id: str, requested_by: str, expected: Precondition = UNCONDITIONAL
+    ) -> Recovery:
+        """Make a server that came back a replica of the current primary; return the recovery as registered."""
+        known = self._state.records.get(request_id) if request_id else None
+        if known is not None:
+            return known.recovery
+        self._node.require_may_act()
+        epoch = self._require_epoch(str(instance), expected.epoch)
+        found = self._instance(instance)
+        primary = self._state.primaries.get(found.cluster_id)
+        planned = await self.plan(found.key, RecoveryKind.REJOIN)
+        # Errant transactions can be classified only after it is read-only, so the recovery decides about them.
+        if primary is None or planned.refusal not in (None, PlanRefusal.QUARANTINED):
+            raise PlanRefused(
+                str(found.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
+            )
+        return await self._start(rejoin(self._node, primary, found, request_id, requested_by), epoch)
+
+    async def _plan_rejoin(self, situation: Situation, target: InstanceKey | None) -> FailoverPlan:
+        """Plan a rejoin to the primary in the directory, which is read again with its replicas."""
+        listed = self._state.primaries.get(situation.cluster_id)
+        present = self._known_as(target or (listed.endpoint if listed is not None else None))
+        snapshot = situation.snapshot
+        if present is not None and present in snapshot.instances:
+            affected = (snapshot.instances[present], *snapshot.direct_replicas(present))
+            others = [each for each in affected if each.key != situation.failed]
+            read = await asyncio.gather(*(self._node.executor.read(each) for each in others))
+            snapshot = snapshot.with_instances(read)
+        told = [each for each in self._state.records.values() if each.recovery.failed == situation.failed]
+        newest = max((each for each in told if each.recovery.extra), key=lambda each: each.log_index, default=None)
+        extra = newest.recovery.extra if newest is not None else None
+        return self._dry_run(
+            replace(situation, kind=RecoveryKind.REJOIN, snapshot=snapshot, target=present, extra=extra)
+        )
+
+    def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
+        """Return the primary of a cluster, given its ID, its alias or a member."""
+        cluster_id, topology = self._state.cluster_of(name), self._policies.topology()
+        cluster = topology.clusters.get(cluster_id)
+        if cluster is None:
+            raise ClusterUnknown(name)
+        return primary_to_replace(name, cluster, topology, self._state.primaries.get(cluster_id)), cluster
+
+    async def cancel(self, recovery_id: str, requested_by: str, reason: str) -> Recovery:
+        """Roll back a recovery; return it once the rollback has begun."""
+        record = self._state.records.get(recovery_id)
+        if record is None:
+            raise RecoveryUnknown(recovery_id)
+        if not record.open:
+            raise TooLateToCancel(recovery_id, "it has ended")
+        self._node.require_may_act()
+        try:
+            return await self._recoveries.cancel(recovery_id, f"{requested_by}: {reason}" if reason else requested_by)
+        except LeaseLost as error:
+            raise DependencyUnavailable("recovery", str(error)) from None
+
+    async def _start(self, recovery: Recovery, epoch: int) -> Recovery:
+        self._policies.require(recovery.cluster_id, recovery.failed)
+        return await self._recoveries.request(replace(recovery, expected_epoch=epoch))
+
+    def _recoverable(self, failed: InstanceKey) -> Finding:
+        finding = self._state.findings.get(failed)
+        if finding is not None:
+            self._policies.require(finding.cluster_id, failed)
+        if finding is None or not finding.actionable or finding.recovery is None:
+            raise NoActionableFinding(str(failed), self._why_not(failed, finding))
+        superseded = why_superseded(finding, self._state.snapshot, self._state.primaries)
+        if superseded:
+            raise NoActionableFinding(str(failed), superseded)
+        record = self._state.open_record(finding.cluster_id)
+        if record is not None:
+            raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
+        planned = plan(replace(self._node.situation(failed), kind=finding.recovery))
+        if planned.chosen is None:
+            reasons = {str(each.instance): each.reason for each in planned.candidates}
+            raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
+        return finding
+
+    def _why_not(self, failed: InstanceKey, finding: Finding | None) -> str:
+        """Return why an instance has nothing to recover from, and how to solve its problem."""
+        known = self._policies.topology().instances.get(failed)
+        if finding is not None:
+            way_out = finding.way_out or "a person"
+            if known is not None and known.reading.last_seen_time is None:
+                way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
+            return f"no recovery exists for {finding.orchestrator_code}; to resolve it: {way_out}"
+        cluster_id = "" if known is None else known.cluster_id
+        held = self._state.registry.maintenance_of(cluster_id, failed, utc_now())
+        if held is None:
+            return f"`primacy explain {failed}` shows why"
+        held_by = f"{Scope.of(held)} is in maintenance by {author(held.written)}"
+        return f"{held_by}, so it is not analysed; {end_of_maintenance(held)}"
+
+    async def plan(
+        self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None
+    ) -> FailoverPlan:
+        """Plan a recovery of an instance from new readings; changes nothing.
+
+        Args:
+            kind: The kind of recovery; None: chosen by its role in the topology, as if it were dead.
+        """
+        target = self._known_as(target)
+        situation = replace(await self._refresh(self._instance(failed)), target=target, any_target=True)
+        if kind is RecoveryKind.REJOIN:
+            return await self._plan_rejoin(situation, target)
+        return self._dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
+
+    def _instance(self, endpoint: InstanceKey) -> Instance:
+        found = self._policies.topology().at(endpoint)
+        if found is None:
+            raise InstanceUnknown(str(endpoint))
+        return found
+
+    def _known_as(self, endpoint: InstanceKey | None) -> InstanceKey | None:
+        return None if endpoint is None else self._state.snapshot.known_as(endpoint)
+
+    def _dry_run(self, situation: Situation, terms: Terms | None = None) -> FailoverPlan:
+        side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, terms)
+        return self._policies.refused_in(plan(situation, side_effects))
+
+    async def _refresh(self, known: Instance) -> Situation:
+        """Return the input of a plan for an instance, with all relevant servers read again."""
+        snapshot = self._policies.topology()
+        # The primary is read first: replicas may lack what it executes later, but must not seem to have more.
+        primary = await self._node.executor.read(known)
+        others = await asyncio.gather(*(self._node.executor.read(each) for each in _affected(snapshot, known)))
+        primaries = (primary,) if primary.reading.last_check_valid else ()
+        return replace(self._node.situation(known.key), snapshot=snapshot.with_instances((*primaries, *others)))
+
+    async def plan_change(self, request: ChangeRequest) -> ChangePlan:
+        """Plan a topology change from new readings of the servers, without changing anything."""
+        instance = self._instance(request.instance)
+        self._require_epoch(instance.cluster_id, request.expected_epoch)
+        target = None if request.target is None else self._instance(request.target).key
+        request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
+        entry = self._state.primaries.get(instance.cluster_id)
+        planning = self._policies.planning(instance.cluster_id, automatic=False)
+        context = ChangeContext(
+            snapshot,
+            request,
+            entry.endpoint if entry is not None else None,
+            policy=planning,
+            former_primaries=self._state.former_primaries(instance.cluster_id),
+        )
+        for group in affected(context):
+            read = await asyncio.gather(*(self._node.executor.read(each, settings=True) for each in group))
+            context = replace(context, snapshot=context.snapshot.with_instances(read))
+        details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
+        return plan_change(replace(context, details=details))
+
+    async def change(self, request: ChangeRequest) -> Recovery:
+        """Run a topology change, and return its record when it has ended."""
+        known = self._state.records.get(request.request_id) if request.request_id else None
+        if known is not None and known.recovery.change is not None:
+            return known.recovery
+        self._node.require_may_act()
+        epoch = self.epoch_of(str(request.instance))
+        plan = await self.plan_change(request)
+        if plan.refusal is not None:
+            raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
+        self._check_steps(plan, request)
+        recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
+        return await self._recoveries.request(recovery, until_end=True)
+
+    def _check_steps(self, plan: ChangePlan, request: ChangeRequest) -> None:
+        if not plan.cluster_id:
+            raise InstanceUnknown(str(plan.instance))
+        record = self._state.open_record(plan.cluster_id)
+        if record is not None:
+            raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
+        instances = self._policies.topology().instances
+        for key in sorted({step.instance for step in plan.steps if step.instance}):
+            self._policies.require(plan.cluster_id, key)
+            taken = instances[key].maintenance if key in instances else None
+            if taken is not None and taken.owner != request.requested_by:
+                raise InMaintenance(str(key), taken.owner, taken.reason)
+
+
+def _affected(snapshot: TopologySnapshot, failed: Instance) -> tuple[Instance, ...]:
+    """Return the instances that a plan needs besides the failed one: its cluster, its sources and their replicas."""
+    sources = [snapshot.instances[key] for key in failed.sources if key in snapshot.instances]
+    siblings = [each for source in sources for each in snapshot.direct_replicas(source.key)]
+    descendants = descendants_below(snapshot, dead_between(snapshot, failed.key))
+    members = members_around(snapshot, failed.key, failed.cluster_id)
+    found = {
+        each.key: each for each in (*snapshot.direct_replicas(failed.key), *sources, *siblings, *descendants, *members)
+    }
+    found.pop(failed.key, None)
+    return tuple(found[key] for key in sorted(found))
