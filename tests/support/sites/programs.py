@@ -26,7 +26,7 @@ def program(name: str) -> tuple[str, ...]:
     if installed := shutil.which(name, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"):
         return (installed,)
     package, path = _PACKAGES[name]
-    return loaded(find_program(PackageSource(package, "bookworm", (package,), "", f"Install {package}.")), Path(path))
+    return loaded(find_program(PackageSource(package, "bookworm", (package,), "")), Path(path))
 
 
 def run(*command: str | Path, script: str = "") -> None:
