@@ -157,9 +157,13 @@ def proxysql_of(settings: RecoverySettings, node_state: NodeState, leads: Callab
     """Return the publisher that updates ProxySQL servers while this node leads."""
     account = ProxysqlAccount(settings.proxysql_user, lambda: said(settings.proxysql_password_file, "admin", str))
     return ProxysqlPublisher(
-        [ProxysqlServer(each, account, settings.key_value_timeout) for each in settings.proxysql_servers],
+        [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
         lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
-        lambda: (leads(), node_state.publications, [each.recovery.recovery_id for each in node_state.open_records()]),
+        lambda: (
+            leads(),
+            node_state.publications,
+            [record.recovery.recovery_id for record in node_state.open_records()],
+        ),
         settings.key_value_interval,
     )
 
@@ -169,13 +173,13 @@ def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeS
     resolve = system_resolver(settings.key_value_timeout)
     publishers = [
         StorePublisher(
-            open_store(each, access),
+            open_store(address, access),
             resolve,
             settings.key_value_prefix,
             partial(wanted_of, node_state),
             settings.key_value_interval,
         )
-        for each in settings.key_value_stores
+        for address in settings.key_value_stores
     ]
     return Stores(node_state, publishers)
 
@@ -279,7 +283,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         app = RecoveryApp(node)
 
         async def events() -> Iterable[Notification]:
-            recoveries = [each.recovery for each in node_state.records.values()]
+            recoveries = [record.recovery for record in node_state.records.values()]
             return current_events(recoveries, app.known_blocked, await alarms.current(), node_state.findings, utc_now())
 
         def plan_now(primary: InstanceKey) -> FailoverPlan:
@@ -356,11 +360,11 @@ async def apart(part: Callable[[], Awaitable[None]]) -> None:
 
 
 async def report_health(server: GrpcServer, feeds: Feeds, changed: asyncio.Event) -> None:
-    told: bool | None = None
+    serving: bool | None = None
     while True:
-        if feeds.serving is not told:
-            told = feeds.serving
-            await server.set_all_serving(serving=told)
+        if feeds.serving is not serving:
+            serving = feeds.serving
+            await server.set_all_serving(serving=serving)
         await changed.wait()
         changed.clear()
 

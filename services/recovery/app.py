@@ -147,7 +147,7 @@ class RecoveryApp:
         self._judgements = self._state.judgements
         before, self._looked = self._looked, dict(self._state.findings)
         postponed, self._blockers.postponed = self._blockers.postponed, set()
-        called = [each for each in self._looked.values() if each.recovery is not None]
+        called = [finding for finding in self._looked.values() if finding.recovery is not None]
         for finding in sorted(called, key=_urgency):
             is_due = everything or finding.instance in postponed or before.get(finding.instance) is not finding
             if not is_due or self._state.findings.get(finding.instance) is not finding:
@@ -171,8 +171,10 @@ class RecoveryApp:
         if cluster_id in running:
             return True
         if not self._is_crowded:
-            records = ((each, self._state.open_record(each)) for each in running)
-            self._is_crowded = not self._places.free({each: found.log_index if found else 0 for each, found in records})
+            records = ((running_id, self._state.open_record(running_id)) for running_id in running)
+            self._is_crowded = not self._places.free(
+                {record_cluster: record.log_index if record else 0 for record_cluster, record in records}
+            )
         return not self._is_crowded
 
     def _begin(self, cluster_id: str, work: Work) -> None:
@@ -188,7 +190,7 @@ class RecoveryApp:
             self._formers.look()
             await self._breathe()
         if self._state.ready and self.node.may_act:
-            busy = {each.recovery.cluster_id for each in self._state.open_records()}
+            busy = {record.recovery.cluster_id for record in self._state.open_records()}
             for primary in found_primaries(self._state.snapshot, self._state.primaries, busy):
                 self._recoveries.start(primary.cluster_id, partial(self._publish, primary))
             await self._breathe()
@@ -226,14 +228,14 @@ class RecoveryApp:
         promoting = promotes(finding, self._gate_context(finding))
         await self._recoveries.run(recovery, period if promoting else NO_BLOCK)
 
-    async def _publish(self, found: PublishedPrimary) -> None:
+    async def _publish(self, primary: PublishedPrimary) -> None:
         async with self._publishing:
             guard = self.node.lease.guard()
             if guard is None:
                 return
-            request_id = str(uuid.uuid5(uuid.UUID(found.cluster_id), f"{found.server_uuid} {found.epoch}"))
-            published = await self.node.publish(request_id, guard.token, found)
-        facts = {"cluster": found.cluster_id, "instance": str(found.endpoint), "epoch": published.epoch}
+            request_id = str(uuid.uuid5(uuid.UUID(primary.cluster_id), f"{primary.server_uuid} {primary.epoch}"))
+            published = await self.node.publish(request_id, guard.token, primary)
+        facts = {"cluster": primary.cluster_id, "instance": str(primary.endpoint), "epoch": published.epoch}
         log.info("recovery.primary_published", extra=facts)
 
     def blocked(self, cluster: str) -> list[BlockedFinding]:
@@ -243,9 +245,11 @@ class RecoveryApp:
             cluster: Only this one: its id or exact alias; empty = all.
         """
         cluster_id = self._state.cluster_of(cluster)
-        found = self._blockers.blocked(utc_now())
-        chosen = (each for each in found if cluster_id in ("", each.cluster_id))
-        return [replace(each, gates=self._blockers.gates(each.instance)) for each in chosen]
+        all_blocked = self._blockers.blocked(utc_now())
+        chosen = (blocked_finding for blocked_finding in all_blocked if cluster_id in ("", blocked_finding.cluster_id))
+        return [
+            replace(blocked_finding, gates=self._blockers.gates(blocked_finding.instance)) for blocked_finding in chosen
+        ]
 
     def note_refused(self, attempt: Attempt) -> None:
         """Record a refused request; without a cluster, that of its instance is used."""
@@ -256,7 +260,7 @@ class RecoveryApp:
     def attempts_at(self, cluster: str) -> list[Attempt]:
         """Return attempts without a recovery, of one cluster (ID or exact alias) or of all, newest first."""
         names = {cluster, self._state.cluster_of(cluster)}
-        return [each for each in self.attempts.all() if not cluster or each.cluster in names]
+        return [attempt for attempt in self.attempts.all() if not cluster or attempt.cluster in names]
 
     def _passed_gates(self, finding: Finding) -> tuple[GateState, ...]:
         return passed_gates(finding, self._gate_context(finding))
@@ -287,7 +291,7 @@ class RecoveryApp:
         return gate_ahead(dead, self._gate_context(dead))
 
     def _paused_until(self) -> datetime | None:
-        begun = sum(1 for each in self._recoveries.clusters if self._state.open_record(each) is None)
+        begun = sum(1 for cluster in self._recoveries.clusters if self._state.open_record(cluster) is None)
         return self._policies.brake.until(self._state.records.values(), utc_now(), begun)
 
     def _have_conditions_changed(self, last: Record) -> bool:

@@ -71,10 +71,10 @@ def with_omitted(
         failed: The failed instance; None = all are healthy.
     """
     instances = snapshot.instances
-    told = any(file.says(key, "reading") for key in instances)
-    flavor = _usual(each.flavor for each in instances.values()) or Flavor.MYSQL
-    version = _usual(each.version for each in instances.values() if each.flavor is flavor) or ""
-    binlog_format = _usual(each.binlog_format for each in instances.values()) or ""
+    has_readings = any(file.says(key, "reading") for key in instances)
+    flavor = _usual(instance.flavor for instance in instances.values()) or Flavor.MYSQL
+    version = _usual(instance.version for instance in instances.values() if instance.flavor is flavor) or ""
+    binlog_format = _usual(instance.binlog_format for instance in instances.values()) or ""
     answers = Reading(last_checked_time=taken, last_seen_time=taken, last_check_valid=True)
 
     def complete(instance: Instance) -> Instance:
@@ -83,21 +83,22 @@ def with_omitted(
             flavor=instance.flavor or flavor,
             version=instance.version or (version if instance.flavor in (None, flavor) else ""),
             binlog_format=instance.binlog_format or binlog_format,
-            reading=instance.reading if told or instance.key == failed else answers,
+            reading=instance.reading if has_readings or instance.key == failed else answers,
             log_bin=instance.log_bin is not False,
             log_replica_updates=instance.log_replica_updates is not False,
             read_only=bool(instance.channels) if instance.read_only is None else instance.read_only,
             channels=tuple(
-                _complete(each, partial(file.channel_says, instance.key, each.name)) for each in instance.channels
+                _complete(channel, partial(file.channel_says, instance.key, channel.name))
+                for channel in instance.channels
             ),
         )
 
-    return replace(snapshot, instances={key: complete(each) for key, each in instances.items()})
+    return replace(snapshot, instances={key: complete(instance) for key, instance in instances.items()})
 
 
-def _usual(said: Iterable[_Value]) -> _Value | None:
-    counts = Counter(each for each in said if each)
-    return max(counts, key=lambda each: (counts[each], str(each)), default=None)
+def _usual(values: Iterable[_Value]) -> _Value | None:
+    counts = Counter(value for value in values if value)
+    return max(counts, key=lambda value: (counts[value], str(value)), default=None)
 
 
 def _complete(channel: ReplicationChannel, says: Callable[[str], bool]) -> ReplicationChannel:

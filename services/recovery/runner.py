@@ -102,15 +102,15 @@ class PendingCommands:
     def stops(
         self, recovery: Recovery, why: str, now: datetime, running: Callable[[InstanceKey], str]
     ) -> list[InterruptedStep]:
-        found = []
+        interrupted = []
         for number, command in sorted(self._commands.items()):
             instance = command.step.instance
             where, statement = ("", "") if instance is None else (str(instance), running(instance))
             kind = command.step.kind.value
-            found.append(
+            interrupted.append(
                 InterruptedStep(recovery.recovery_id, recovery.fencing_token, number, kind, where, statement, why, now)
             )
-        return found
+        return interrupted
 
 
 async def fence_by_hooks(
@@ -131,8 +131,8 @@ async def fence_by_hooks(
             break
         outcome = await call(hook)
         if outcome.succeeded:
-            said = f"fenced by {hook.hook.name} ({outcome.text}), after: {'; '.join(refusals)}"
-            return StepResult(failed.number, StepState.DONE, said)
+            summary = f"fenced by {hook.hook.name} ({outcome.text}), after: {'; '.join(refusals)}"
+            return StepResult(failed.number, StepState.DONE, summary)
         refusals.append(f"{hook.hook.name} could not fence it: {outcome.text}")
     return replace(failed, error="; ".join(refusals))
 
@@ -180,9 +180,9 @@ class RecoveryRunner:
         snapshot, recovery = self._newest.snapshot(), self._machine.recovery
         failed = snapshot.instances.get(recovery.failed)
         if failed is not None and recovery.change is None:
-            valid = [each for each in snapshot.direct_replicas(failed.key) if each.reading.last_check_valid]
+            valid = [replica for replica in snapshot.direct_replicas(failed.key) if replica.reading.last_check_valid]
             self._node.executor.prepare(failed, valid, self._guard.token)
-            self._prepared = {each.key for each in valid}
+            self._prepared = {replica.key for replica in valid}
         if recovery.kind.concerns_replicas:
             await self._newest.renew(recovery, self._now())
         actions = self._machine.start(self._newest.snapshot(), self._now())
@@ -201,16 +201,18 @@ class RecoveryRunner:
         if recovery.kind.concerns_replicas:
             await self._newest.renew(recovery, self._now())
         snapshot = self._newest.snapshot()
-        read = await asyncio.gather(*(self._node.executor.read(each) for each in self._affected(snapshot)))
+        read = await asyncio.gather(*(self._node.executor.read(server) for server in self._affected(snapshot)))
         log.info("recovery.resumed", extra=_facts(self._machine.recovery))
         return self._machine.resume(snapshot, self._now(), read)
 
     def _affected(self, snapshot: TopologySnapshot) -> tuple[Instance, ...]:
         recovery = self._machine.recovery
-        frozen = {each.instance for each in recovery.steps if each.kind in (StepKind.FREEZE, StepKind.PREFLIGHT)}
-        found = {each.key: each for each in snapshot.direct_replicas(recovery.failed)}
+        frozen = {step.instance for step in recovery.steps if step.kind in (StepKind.FREEZE, StepKind.PREFLIGHT)}
+        affected = {replica.key: replica for replica in snapshot.direct_replicas(recovery.failed)}
         frozen |= {recovery.failed, recovery.successor}  # Either may take writes by now.
-        return tuple({**found, **{key: each for key, each in snapshot.instances.items() if key in frozen}}.values())
+        return tuple(
+            {**affected, **{key: server for key, server in snapshot.instances.items() if key in frozen}}.values()
+        )
 
     async def finish(self, actions: Actions) -> Record:
         """Run the recovery to its end, beginning with these actions; return its closed record.
@@ -469,7 +471,7 @@ class RecoveryRunner:
 
     def _release(self) -> None:
         recovery = self._machine.recovery
-        keys = {recovery.failed, *(each.instance for each in recovery.candidates)}
+        keys = {recovery.failed, *(candidate.instance for candidate in recovery.candidates)}
         keys |= self._prepared | {step.instance for step in recovery.steps if step.instance is not None}
         self._node.executor.release(sorted(keys))
 

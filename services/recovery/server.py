@@ -181,9 +181,9 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return pb.GetRecoveryResponse(recovery=convert.recovery_to_proto(self._app.archive.recovery(recovery_id)))
 
     async def ListRecoveries(self, request: pb.ListRecoveriesRequest, context: Any) -> pb.ListRecoveriesResponse:
-        found = self._app.archive.recoveries(convert_requests.wanted_from_proto(request))
-        page, following = page_of(found, _newest_first, request.page_size, request.page_token)
-        recoveries = [convert.recovery_to_proto(each) for each in page]
+        matches = self._app.archive.recoveries(convert_requests.wanted_from_proto(request))
+        page, following = page_of(matches, _newest_first, request.page_size, request.page_token)
+        recoveries = [convert.recovery_to_proto(recovery) for recovery in page]
         return pb.ListRecoveriesResponse(recoveries=recoveries, next_page_token=following)
 
     async def WatchRecovery(
@@ -196,13 +196,15 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def ListBlockers(self, request: pb.ListBlockersRequest, context: Any) -> pb.ListBlockersResponse:
         self._refer_to_leader(context)
         blocked = self._app.blocked(request.cluster_id)
-        return pb.ListBlockersResponse(blocked=[convert.blocked_to_proto(each) for each in blocked])
+        return pb.ListBlockersResponse(
+            blocked=[convert.blocked_to_proto(blocked_finding) for blocked_finding in blocked]
+        )
 
     async def ListAttempts(self, request: pb.ListAttemptsRequest, context: Any) -> pb.ListAttemptsResponse:
         self._refer_to_leader(context)
-        found = self._app.attempts_at(request.cluster)
-        page, following = page_of(found, convert_requests.attempt_place, request.page_size, request.page_token)
-        attempts = [convert.attempt_to_proto(each) for each in page]
+        matches = self._app.attempts_at(request.cluster)
+        page, following = page_of(matches, convert_requests.attempt_place, request.page_size, request.page_token)
+        attempts = [convert.attempt_to_proto(attempt) for attempt in page]
         since = time_to_proto(self._app.start_time)
         return pb.ListAttemptsResponse(attempts=attempts, next_page_token=following, since_time=since)
 

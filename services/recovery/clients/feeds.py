@@ -120,12 +120,12 @@ class Feeds:
 
     def able(self) -> bool:
         """Return whether the local member may lead; log if the location of its store prevents this."""
-        found = self._node_state.holder_of_our_store()
-        if found != self._misplaced:
-            self._misplaced = found
-            if found is not None:
-                log.error("recovery.store_is_on_managed_instance", extra={"instance": str(found)})
-        return self.serving and found is None
+        holder = self._node_state.holder_of_our_store()
+        if holder != self._misplaced:
+            self._misplaced = holder
+            if holder is not None:
+                log.error("recovery.store_is_on_managed_instance", extra={"instance": str(holder)})
+        return self.serving and holder is None
 
     def _take_topology(self, message: discovery_pb2.WatchTopologyResponse, first: bool) -> None:
         snapshot = self._follower.take(message)
@@ -140,13 +140,13 @@ class Feeds:
                 _read_ahead(snapshot.instances.values())
             case "delta":
                 delta = message.delta
-                changed = [instance_from_proto(each) for each in delta.changed_instances]
+                changed = [instance_from_proto(instance) for instance in delta.changed_instances]
                 _read_ahead(changed)
                 self._node_state.change_topology(
                     message.revision,
                     changed,
-                    {key_from_proto(each) for each in delta.removed_instances},
-                    [cluster_from_proto(each) for each in delta.changed_clusters],
+                    {key_from_proto(instance) for instance in delta.removed_instances},
+                    [cluster_from_proto(cluster) for cluster in delta.changed_clusters],
                     set(delta.removed_cluster_ids),
                 )
             case "progress" if message.progress.readings:
@@ -175,7 +175,7 @@ class Feeds:
 
     def _take_primaries(self, message: consensus_pb2.WatchPrimariesResponse, first: bool) -> None:
         if first or message.changed:
-            self._node_state.change_primaries([primary_from_proto(each) for each in message.changed], first=first)
+            self._node_state.change_primaries([primary_from_proto(primary) for primary in message.changed], first=first)
             self._changed()
 
     def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:

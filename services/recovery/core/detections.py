@@ -82,8 +82,8 @@ class Detections:
             leads: This node is the leader, and its lease is valid.
             led: There is a leader.
         """
-        concerning = [each for each in findings if each.calls_for_recovery]
-        self._forget({(each.instance, each.actionable) for each in concerning}, records, now)
+        concerning = [finding for finding in findings if finding.calls_for_recovery]
+        self._forget({(finding.instance, finding.actionable) for finding in concerning}, records, now)
         begun = []
         for finding in concerning:
             key = finding.instance, finding.actionable
@@ -131,10 +131,10 @@ class Detections:
         return known.problem
 
     def _forget(self, present: Collection[Key], records: Iterable[Record], now: datetime) -> None:
-        ended = [each for each in records if each.close_time is not None]
+        ended = [record for record in records if record.close_time is not None]
         for key, known in tuple(self._known.items()):
             over = now - known.since >= self._period
-            if over or any(_ends(each, key, known.since, present) for each in ended):
+            if over or any(_ends(record, key, known.since, present) for record in ended):
                 del self._known[key]
 
 
@@ -173,7 +173,7 @@ def detection_call(
         cluster_name=str(primary or finding.instance),
         cluster_domain=cluster.domain if cluster is not None else "",
         description=finding.description,
-        replicas=tuple(each.key for each in snapshot.direct_replicas(finding.instance)),
+        replicas=tuple(replica.key for replica in snapshot.direct_replicas(finding.instance)),
         downtimed=finding.downtimed or (failed is not None and failed.downtime is not None),
         automatic=finding.actionable,
     )

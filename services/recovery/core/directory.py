@@ -49,7 +49,7 @@ def found_primaries(
     Returns:
         Entries with the epoch of the entry that they replace; 0 = there is none.
     """
-    right = {key for key, each in primaries.items() if _leads(snapshot.instances.get(each.endpoint))}
+    right = {key for key, primary in primaries.items() if _leads(snapshot.instances.get(primary.endpoint))}
     for cluster_id, instance in _sole_primaries(snapshot, snapshot.clusters.keys() - right - set(busy)):
         entry = primaries.get(cluster_id)
         if entry is None or _gave_way(snapshot, entry, instance):
@@ -62,11 +62,13 @@ def found_primaries(
 def _sole_primaries(snapshot: TopologySnapshot, clusters: Collection[str]) -> Iterator[tuple[str, Instance]]:
     """Return the only writable instance with replicas of each of these clusters, by cluster ID."""
     for cluster_id in clusters:
-        found = [each for each in snapshot.members(cluster_id) if _leads(each)]
-        if in_one_galera_cluster(found):
-            found = [min(found, key=lambda each: each.key)]  # Any member is sufficient: the directory has its name.
-        if len(found) == 1 and found[0].server_uuid and _is_followed(snapshot, found[0]):
-            yield cluster_id, found[0]
+        leaders = [member for member in snapshot.members(cluster_id) if _leads(member)]
+        if in_one_galera_cluster(leaders):
+            leaders = [
+                min(leaders, key=lambda member: member.key)
+            ]  # Any member is sufficient: the directory has its name.
+        if len(leaders) == 1 and leaders[0].server_uuid and _is_followed(snapshot, leaders[0]):
+            yield cluster_id, leaders[0]
 
 
 def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
@@ -74,7 +76,7 @@ def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
     if group is not None and group.role is GroupMemberRole.PRIMARY and group.state is GroupMemberState.ONLINE:
         return True
     replicas = snapshot.direct_replicas(primary.key)
-    return any(each.reading.last_check_valid and each.replicating for each in replicas)
+    return any(replica.reading.last_check_valid and replica.replicating for replica in replicas)
 
 
 def _gave_way(snapshot: TopologySnapshot, entry: PublishedPrimary, successor: Instance) -> bool:
@@ -90,7 +92,7 @@ def _gave_way(snapshot: TopologySnapshot, entry: PublishedPrimary, successor: In
         return False
     same_group = before.group is not None and successor.group is not None and before.group.name == successor.group.name
     replicas = snapshot.direct_replicas(before.key)
-    alone = not any(each.reading.last_check_valid for each in replicas)
+    alone = not any(replica.reading.last_check_valid for replica in replicas)
     return same_group or successor.key in before.sources or alone
 
 
@@ -128,17 +130,17 @@ def returned_primaries(
         passed_over: Servers that may have been promoted without being published, with the cluster.
         records: Recoveries, which show when a server was made read-only.
     """
-    published = {each.server_uuid for each in primaries.values()}
+    published = {primary.server_uuid for primary in primaries.values()}
     for cluster_id, key in passed_over:
-        entry, found = primaries.get(cluster_id), snapshot.instances.get(key)
-        if entry is None or found is None or found.server_uuid in published:
+        entry, returned = primaries.get(cluster_id), snapshot.instances.get(key)
+        if entry is None or returned is None or returned.server_uuid in published:
             continue
-        if found.takes_writes and _leads(snapshot.at(entry.endpoint)):
-            yield entry, found
+        if returned.takes_writes and _leads(snapshot.at(entry.endpoint)):
+            yield entry, returned
     former: dict[str, PublishedPrimary] = {}
     for primary in primaries.values():
         if primary.former and _leads(snapshot.at(primary.endpoint)):
-            former.update({each.server_uuid: primary for each in primary.former if each.server_uuid})
+            former.update({former.server_uuid: primary for former in primary.former if former.server_uuid})
             former.pop(primary.server_uuid, None)
     for server_uuid, present in former.items():
         named = snapshot.at(present.endpoint)
@@ -196,12 +198,12 @@ def without_writer(
         if present.reading.last_check_valid:
             may_have_moved = present.read_only is True
         else:
-            may_have_moved = any(each.reading.last_check_valid for each in snapshot.direct_replicas(present.key))
+            may_have_moved = any(replica.reading.last_check_valid for replica in snapshot.direct_replicas(present.key))
         if not may_have_moved:
             continue
-        uuids = {each.server_uuid for each in primary.former if each.server_uuid} - {primary.server_uuid}
-        found = (each for uuid in sorted(uuids) for each in _with_uuid(snapshot, uuid) if each.takes_writes)
-        yield primary, tuple(each for each in found if not _is_followed(snapshot, each))
+        uuids = {former.server_uuid for former in primary.former if former.server_uuid} - {primary.server_uuid}
+        writers = (server for uuid in sorted(uuids) for server in _with_uuid(snapshot, uuid) if server.takes_writes)
+        yield primary, tuple(writer for writer in writers if not _is_followed(snapshot, writer))
 
 
 def waiting_formers(
@@ -211,8 +213,8 @@ def waiting_formers(
     for primary in primaries.values():
         if not primary.former or not _leads(snapshot.at(primary.endpoint)):
             continue
-        others = (each.server_uuid for each in primary.former if each.server_uuid != primary.server_uuid)
-        for instance in (each for server_uuid in others for each in _with_uuid(snapshot, server_uuid)):
+        others = (former.server_uuid for former in primary.former if former.server_uuid != primary.server_uuid)
+        for instance in (server for server_uuid in others for server in _with_uuid(snapshot, server_uuid)):
             if instance.reading.last_check_valid and instance.read_only is True and not instance.channels_in_use:
                 yield primary, instance
 
@@ -235,7 +237,7 @@ def absent_formers(
     snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
 ) -> list[tuple[PublishedPrimary, Instance]]:
     """Return former primaries that do not respond, with the current one; the most recently replaced first."""
-    found = [
+    formers = [
         (former.epoch, primary, instance)
         for primary in primaries.values()
         for former in primary.former
@@ -243,11 +245,11 @@ def absent_formers(
         for instance in _with_uuid(snapshot, former.server_uuid)
     ]
     absent = [
-        each
-        for each in found
-        if not each[2].reading.last_check_valid and not _are_group_members(each[2], snapshot.at(each[1].endpoint))
+        entry
+        for entry in formers
+        if not entry[2].reading.last_check_valid and not _are_group_members(entry[2], snapshot.at(entry[1].endpoint))
     ]
-    ordered = sorted(absent, key=lambda each: (-each[0], each[2].key))
+    ordered = sorted(absent, key=lambda entry: (-entry[0], entry[2].key))
     return [(primary, instance) for _, primary, instance in ordered]
 
 
@@ -272,7 +274,7 @@ def _is_other_of_pair(finding: Finding, entry: PublishedPrimary, present: Instan
 
 
 def _others_read(snapshot: TopologySnapshot, failed: InstanceKey, present: InstanceKey) -> bool:
-    return any(each.key != present for each in snapshot.direct_replicas(failed))
+    return any(replica.key != present for replica in snapshot.direct_replicas(failed))
 
 
 def _are_group_members(former: Instance, present: Instance | None) -> bool:
@@ -298,8 +300,8 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, primaries: Mapp
         if not _is_other_of_pair(finding, primary, present) or _others_read(snapshot, finding.instance, present.key):
             return ""  # Its replicas need another source; or an operator moved the role back to it.
         return f"{present.key}, its co-primary, is the primary, and no other server replicates from {finding.instance}"
-    uuids = {each.server_uuid for each in primary.former if each.server_uuid}
-    if finding.server_uuid in uuids or finding.instance in {each.endpoint for each in primary.former}:
+    uuids = {former.server_uuid for former in primary.former if former.server_uuid}
+    if finding.server_uuid in uuids or finding.instance in {former.endpoint for former in primary.former}:
         return f"{finding.instance} is a former primary: {primary.endpoint} took over in epoch {primary.epoch}"
     if _leads(present):
         return f"{primary.endpoint} is the primary of this cluster and is writable"
@@ -320,8 +322,8 @@ def primary_to_replace(
     endpoint = endpoint_in(name)
     named = None if endpoint is None else snapshot.known_as(endpoint)
     known = (listed.endpoint if listed is not None else None, cluster.primary)
-    found = (snapshot.at(key) for key in known if key is not None)
-    primary = next((each for each in found if each is not None), None)
+    servers = (snapshot.at(key) for key in known if key is not None)
+    primary = next((server for server in servers if server is not None), None)
     dead = _dead_sources(cluster.cluster_id, snapshot)
     formers = (snapshot.at(former.endpoint) for former in (listed.former if listed is not None else ()))
     replaced = [former.key for former in formers if former is not None and not former.sources]
@@ -338,7 +340,7 @@ def primary_to_replace(
 
 
 def _dead_sources(cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceKey]:
-    sources = sorted({source for each in snapshot.members(cluster_id) for source in each.sources})
+    sources = sorted({source for member in snapshot.members(cluster_id) for source in member.sources})
     return [key for key in sources if not instance_of(snapshot, key).reading.last_check_valid]
 
 
@@ -356,11 +358,13 @@ def why_unpublished(
         may_publish: Whether this node holds the lease.
     """
     missing = snapshot.clusters.keys() - primaries.keys()
-    return Counter(_reason(snapshot, each) if may_publish else "this node does not hold the lease" for each in missing)
+    return Counter(
+        _reason(snapshot, cluster_id) if may_publish else "this node does not hold the lease" for cluster_id in missing
+    )
 
 
 def _reason(snapshot: TopologySnapshot, cluster_id: str) -> str:
-    leading = [each for each in snapshot.members(cluster_id) if each.leads]
+    leading = [member for member in snapshot.members(cluster_id) if member.leads]
     if not leading:
         return "no server is writable"
     return "several servers are writable" if len(leading) > 1 else "the writable server has no replicas"

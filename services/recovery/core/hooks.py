@@ -152,7 +152,7 @@ class Hooks:
     detection_may_veto: bool = False
 
     def at(self, point: HookPoint) -> tuple[Hook, ...]:
-        return tuple(each for each in self.hooks if each.point is point)
+        return tuple(hook for hook in self.hooks if hook.point is point)
 
     def only(self, point: HookPoint) -> Hooks:
         """Return the hooks of one point, without all others."""
@@ -310,8 +310,10 @@ def substituted(argv: tuple[str, ...], facts: HookFacts) -> tuple[str, ...]:
     Leading dashes of a value are removed: names come from servers, and a program would treat `--output=…` as an option.
     """
     values = {f"{{{name}}}": fact.text(facts) for fact in _FACTS for name in fact.placeholders}
-    replaced = (values.get(each) for each in argv)
-    return tuple(each if value is None else value.lstrip("-") for each, value in zip(argv, replaced, strict=True))
+    replaced = (values.get(argument) for argument in argv)
+    return tuple(
+        argument if value is None else value.lstrip("-") for argument, value in zip(argv, replaced, strict=True)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -348,7 +350,7 @@ class HookOutcome:
 def last_lines(output: bytes) -> str:
     """Return the last lines of an output, joined and shortened; empty if there are none."""
     lines = [line.strip() for line in output.decode(errors="replace").splitlines() if line.strip()]
-    text = " | ".join("".join(each for each in line if each.isprintable()) for line in lines[-_LINES:])
+    text = " | ".join("".join(character for character in line if character.isprintable()) for line in lines[-_LINES:])
     return text if len(text) <= _LONGEST else f"…{text[-_LONGEST:]}"
 
 
@@ -411,7 +413,7 @@ def due(hooks: Iterable[Hook], steps: Iterable[Step]) -> tuple[Due, ...]:
     """
     history = [step for step in steps if step.kind is StepKind.HOOK]
     aborted: set[HookPoint] = set()
-    found = []
+    due_hooks = []
     for hook in hooks:
         own = [step.state for step in history if step.subject == hook.subject]
         failures = own.count(StepState.FAILED)
@@ -419,8 +421,8 @@ def due(hooks: Iterable[Hook], steps: Iterable[Step]) -> tuple[Due, ...]:
             aborted.add(hook.point)
         over = StepState.DONE in own or failures >= hook.most_attempts
         if not over and StepState.RUNNING not in own and hook.point not in aborted:
-            found.append(Due(hook, failures + 1))
-    return tuple(found)
+            due_hooks.append(Due(hook, failures + 1))
+    return tuple(due_hooks)
 
 
 def aborted_by(hooks: Iterable[Hook], steps: Iterable[Step]) -> Step | None:

@@ -122,8 +122,8 @@ class Announcement:
     def addresses_of(self, name: str) -> list[str]:
         """Return the addresses for `ipv4` or `ipv6`, the preferred one first."""
         version = 4 if name == IPV4 else 6
-        parsed = (ipaddress.ip_address(each) for each in self.addresses or ())
-        return [str(each) for each in sorted(each for each in parsed if each.version == version)]
+        parsed = (ipaddress.ip_address(address) for address in self.addresses or ())
+        return [str(address) for address in sorted(address for address in parsed if address.version == version)]
 
 
 def announcements(
@@ -148,15 +148,15 @@ def announcements(
         for key, (present, *_) in aliases.items()
         if (why := _unfit(present) or (held[present] > 1 and owners.get(present) != key and _shared(present, held)))
     }
-    found: dict[str, Announcement] = {}
+    by_alias: dict[str, Announcement] = {}
     for key, (_, *former) in aliases.items():
         for alias in former:
             if not _unfit(alias) and alias not in held:
-                found[alias] = _newest(found.get(alias), _announcement(alias, primaries[key]))
+                by_alias[alias] = _newest(by_alias.get(alias), _announcement(alias, primaries[key]))
     for key, (present, *_) in aliases.items():
         if key not in problems:
-            found[present] = _announcement(present, primaries[key])
-    return found, problems
+            by_alias[present] = _announcement(present, primaries[key])
+    return by_alias, problems
 
 
 def _aliases(primary: PublishedPrimary, cluster: Cluster | None) -> tuple[str, ...]:
@@ -186,7 +186,7 @@ def _shared(alias: str, held: Counter[str]) -> str:
 def _unfit(alias: str) -> str:
     if not alias:
         return "it has no alias to publish it under"
-    if alias in (".", "..") or any(each in _FORBIDDEN or not each.isprintable() for each in alias):
+    if alias in (".", "..") or any(character in _FORBIDDEN or not character.isprintable() for character in alias):
         return f"its alias {alias!r} cannot be part of a key"
     return ""
 
@@ -258,11 +258,11 @@ def _address(wanted: Announcement, seen: StoredEntries, name: str) -> str | None
 
     An existing address stays if it is valid: nodes resolve names to addresses in any order.
     """
-    said = seen.values.get(name)
+    stored = seen.values.get(name)
     same_host = seen.values.get("hostname") == wanted.endpoint.host
     if wanted.addresses is None:
-        return said if same_host else None
+        return stored if same_host else None
     fit = wanted.addresses_of(name)
-    if same_host and said in fit:
-        return said
+    if same_host and stored in fit:
+        return stored
     return fit[0] if fit else None

@@ -178,7 +178,9 @@ def from_other_sources(replica: Instance, source: InstanceKey, known: Iterable[G
     everything = received(replica, source)
     if everything is None or replica.flavor is None or len(replica.channels) < 2:
         return None if everything is None or replica.flavor is None else empty_set(replica.flavor)
-    family = union_all(replica.flavor, (each for each in known if type(each) is type(everything) and each is not None))
+    family = union_all(
+        replica.flavor, (gtid_set for gtid_set in known if type(gtid_set) is type(everything) and gtid_set is not None)
+    )
     if isinstance(everything, MariadbGtidSet) and isinstance(family, MariadbGtidSet):
         return missing(everything, everything.without_domains(everything.domains() - family.domains()))
     assert isinstance(everything, MysqlGtidSet)

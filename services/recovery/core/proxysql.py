@@ -105,5 +105,5 @@ def changes(
 
 
 def _is_correct(wanted: WantedWriter, listed: Iterable[ListedServer]) -> bool:
-    used = {each.server for each in listed if each.status.upper() not in _UNUSED}
+    used = {row.server for row in listed if row.status.upper() not in _UNUSED}
     return wanted.primary not in used if wanted.failed else used == {wanted.primary}

@@ -30,7 +30,7 @@ def binlog_format_rank(instance: Instance) -> int:
 def has_filters(instance: Instance) -> bool | None:
     """Return whether an instance has replication filters; None = not read."""
     filters = [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
-    if any(each is not None and each != ReplicationFilters() for each in filters):
+    if any(channel_filters is not None and channel_filters != ReplicationFilters() for channel_filters in filters):
         return True
     return None if None in filters else False
 
@@ -88,9 +88,9 @@ def changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> t
     ]
     if before.settings is not None and after.settings is not None:
         old, new = before.settings, after.settings
-        names = [each.name for each in fields(ChannelSettings)]
+        names = [field.name for field in fields(ChannelSettings)]
         pairs += [(name.replace("_", " "), getattr(old, name), getattr(new, name)) for name in names]
-    differing = [each for each in pairs if None not in each and each[1] != each[2]]
+    differing = [pair for pair in pairs if None not in pair and pair[1] != pair[2]]
     return tuple(f"{name}: {_shown(old)} -> {_shown(new)}" for name, old, new in differing)
 
 

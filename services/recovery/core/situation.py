@@ -34,19 +34,26 @@ def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[I
     The result is empty if one of its direct replicas responds, or if no descendant does.
     """
     between: set[InstanceKey] = set()
-    level = {each.key: each for each in snapshot.direct_replicas(failed)}
-    while level and not any(each.reading.last_check_valid for each in level.values()):
+    level = {replica.key: replica for replica in snapshot.direct_replicas(failed)}
+    while level and not any(replica.reading.last_check_valid for replica in level.values()):
         between |= level.keys()
-        below = (each for key in sorted(level) for each in snapshot.direct_replicas(key))
-        level = {each.key: each for each in below if each.key not in between and each.key != failed}
+        below = (replica for key in sorted(level) for replica in snapshot.direct_replicas(key))
+        level = {replica.key: replica for replica in below if replica.key not in between and replica.key != failed}
     return frozenset(between) if level else frozenset()
 
 
 def descendants_below(snapshot: TopologySnapshot, between: Collection[InstanceKey]) -> tuple[Instance, ...]:
     """Return the surviving replicas of these dead instances, as last read, by endpoint."""
-    found = {each.key: each for key in between for each in snapshot.direct_replicas(key) if each.key not in between}
-    by_endpoint = (found[key] for key in sorted(found))
-    return tuple(each for each in by_endpoint if len(each.channels) == 1 and each.channels[0].gtid_positioning)
+    descendants = {
+        replica.key: replica
+        for key in between
+        for replica in snapshot.direct_replicas(key)
+        if replica.key not in between
+    }
+    by_endpoint = (descendants[key] for key in sorted(descendants))
+    return tuple(
+        replica for replica in by_endpoint if len(replica.channels) == 1 and replica.channels[0].gtid_positioning
+    )
 
 
 def read_from(replica: Instance, failed: InstanceKey) -> InstanceKey:
@@ -212,7 +219,9 @@ class Situation:
     @property
     def replicas(self) -> tuple[Instance, ...]:
         """The same servers, each as if it were a direct replica of the failed instance."""
-        return tuple(each if self.failed in each.sources else as_its_own(each, self.failed) for each in self.members)
+        return tuple(
+            member if self.failed in member.sources else as_its_own(member, self.failed) for member in self.members
+        )
 
     @property
     def _between(self) -> frozenset[InstanceKey]:

@@ -25,7 +25,7 @@ def trace_of(recovery: Recovery, detection: Sequence[PastSpan] = ()) -> PastSpan
     if recovery.start_time is None or recovery.end_time is None:
         return None
     before = [*detection, *_before_start(recovery, recovery.start_time)]
-    begin = min([recovery.start_time, *(each.start for each in before)])
+    begin = min([recovery.start_time, *(span.start for span in before)])
     return PastSpan(
         name=f"recovery {recovery.kind.value}",
         start=begin,
@@ -68,19 +68,19 @@ def detection_of(failed: Instance | None, finding: Finding | None, now: datetime
     spans = []
     suspicion = failed.suspicion if failed is not None else None
     if failed is not None and suspicion is not None and finding is not None:
-        ends = [each.observe_time for each in suspicion.evidence]
+        ends = [evidence.observe_time for evidence in suspicion.evidence]
         facts = {**_address(failed.key), "primacy.cause": suspicion.cause.value}
-        evidence = tuple(_evidence(failed.key, each, suspicion.begin_time) for each in suspicion.evidence)
+        evidence = tuple(_evidence(failed.key, evidence, suspicion.begin_time) for evidence in suspicion.evidence)
         end = max([suspicion.begin_time, *ends])
         spans.append(PastSpan("suspicion", suspicion.begin_time, end, facts, children=evidence))
     for observer in finding.observation.observers if finding is not None else ():
         since = min(observer.since or now, now)
-        said = {
+        attributes = {
             "primacy.node": observer.node,
             "primacy.finding": observer.code,
             "primacy.view": observer.standing.value,
         }
-        spans.append(PastSpan("verdict of a node", since, now, said))
+        spans.append(PastSpan("verdict of a node", since, now, attributes))
     return tuple(spans)
 
 
@@ -97,7 +97,7 @@ def _address(instance: InstanceKey) -> dict[str, Value]:
 def _before_start(recovery: Recovery, started: datetime) -> Iterable[PastSpan]:
     """Return the phases before the start: the confirming probes, then rules, other nodes and gates."""
     end = started
-    for phase in reversed([each for each in recovery.phases if each.phase in ("confirm", "decide")]):
+    for phase in reversed([timing for timing in recovery.phases if timing.phase in ("confirm", "decide")]):
         begin = end - phase.elapsed
         gates: dict[str, Value] = {f"primacy.gate.{gate.name}": gate.said for gate in recovery.gates}
         facts: dict[str, Value] = {"primacy.finding": recovery.orchestrator_code}

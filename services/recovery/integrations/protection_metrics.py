@@ -56,7 +56,7 @@ class Protection:
     def of(cls, plan: FailoverPlan, semi_sync: SemiSync) -> Protection:
         unknown = plan.chosen is None or plan.loss.state is LossState.UNKNOWN
         return cls(
-            sum(each.verdict is not CandidateVerdict.REFUSED for each in plan.candidates),
+            sum(candidate.verdict is not CandidateVerdict.REFUSED for candidate in plan.candidates),
             None if plan.estimated_time is None else plan.estimated_time.total_seconds(),
             None if unknown else plan.loss.transaction_count or 0,
             semi_sync.clients or 0 if semi_sync.source_status else 0,
@@ -117,10 +117,12 @@ class ProtectionWatch:
         planned: dict[str, int] = {}
         for number in itertools.count(1):
             instances = self._node_state.snapshot.instances
-            primaries = [each for each in self._node_state.primaries.values() if each.endpoint in instances]
-            self._known = {each.cluster_id: known for each in primaries if (known := self._known.get(each.cluster_id))}
+            primaries = [primary for primary in self._node_state.primaries.values() if primary.endpoint in instances]
+            self._known = {
+                primary.cluster_id: known for primary in primaries if (known := self._known.get(primary.cluster_id))
+            }
             if primaries:
-                oldest = min(primaries, key=lambda each: planned.get(each.cluster_id, 0))
+                oldest = min(primaries, key=lambda primary: planned.get(primary.cluster_id, 0))
                 planned[oldest.cluster_id] = number
                 self.evaluate(oldest)
             await asyncio.sleep(pause_s(len(primaries), len(self._known)))
@@ -141,7 +143,9 @@ class ProtectionWatch:
     def _add(self, meter: Meter, name: str, description: str, value: Callable[[Protection], float | None]) -> None:
         def read() -> Values:
             values = ((self._name(cluster_id), value(known)) for cluster_id, known in self._known.items())
-            return [Observation(found, {"cluster": name}) for name, found in values if found is not None]
+            return [
+                Observation(measurement, {"cluster": name}) for name, measurement in values if measurement is not None
+            ]
 
         add_gauge(meter, PREFIX + name, description, read)
 

@@ -130,7 +130,7 @@ def _map_with_sets(
 ) -> None:
     """Map a type with these GTID sets. In messages, long ones are shortened, and then count as unknown."""
     to_proto, from_proto = mapping(value, message, names=names)
-    convert_with(value, lambda each: to_proto(_shortened(each, _LONGEST_SET, *sets)), from_proto)
+    convert_with(value, lambda original: to_proto(_shortened(original, _LONGEST_SET, *sets)), from_proto)
 
 
 _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
@@ -154,7 +154,9 @@ def keys_to_proto(keys: Iterable[InstanceKey]) -> list[topology_pb2.Endpoint]:
 def with_short_texts(candidates: Sequence[PromotionCandidate]) -> tuple[PromotionCandidate, ...]:
     """Return promotion candidates with shortened texts: the more candidates there are, the shorter."""
     longest = min(LONGEST_TEXT, _LONGEST_OF_CANDIDATES // max(len(candidates), 1))
-    return tuple(_shortened(each, longest, "reason", "received_gtid_set", "missing_gtid_set") for each in candidates)
+    return tuple(
+        _shortened(candidate, longest, "reason", "received_gtid_set", "missing_gtid_set") for candidate in candidates
+    )
 
 
 def plan_to_proto(plan: FailoverPlan) -> pb.FailoverPlan:
@@ -253,13 +255,13 @@ def step_record_to_proto(step: Step) -> consensus_pb2.StepRecord:
 def record_from_proto(message: consensus_pb2.RecoveryRecord) -> Record:
     recovery = pb.Recovery.FromString(message.data)
     recovery.fencing_token = message.fencing_token
-    made = recovery_from_proto(
+    stored_recovery = recovery_from_proto(
         recovery,
-        tuple(_step_from_record(each) for each in message.steps),
-        tuple(_interruption_from_proto(each) for each in message.stops),
+        tuple(_step_from_record(step) for step in message.steps),
+        tuple(_interruption_from_proto(stop) for stop in message.stops),
     )
     return Record(
-        recovery=replace(made, acknowledgement=_acknowledgement(message)),
+        recovery=replace(stored_recovery, acknowledgement=_acknowledgement(message)),
         open=message.open,
         fencing_token=message.fencing_token,
         log_index=message.log_index,
@@ -331,7 +333,7 @@ def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
         detect_time=time_from_proto(message.detect_time) if message.HasField("detect_time") else None,
         evidence_time=time_from_proto(message.evidence_time) if message.HasField("evidence_time") else None,
         calls_for_recovery=message.actionable or message.registered or bool(message.recovery),
-        observation=Observation([_observer(each) for each in message.observers], message.observers_waiting),
+        observation=Observation([_observer(observer) for observer in message.observers], message.observers_waiting),
         way_out=message.way_out,
     )
 
@@ -342,10 +344,10 @@ def judged_in(message: analysis_pb2.WatchFindingsResponse) -> tuple[list[Finding
     All findings of an instance are sent together. Findings without an orchestrator name are not part of the decision
     table: they are for operators, never start a recovery, and never replace a finding that does.
     """
-    judged = [finding_from_proto(each) for each in message.changed if each.orchestrator_code]
-    told = {key_from_proto(each.instance) for each in message.changed}
-    ended = {key_from_proto(each) for each in message.ended}
-    return judged, ended | (told - {each.instance for each in judged})
+    judged = [finding_from_proto(finding) for finding in message.changed if finding.orchestrator_code]
+    changed = {key_from_proto(finding.instance) for finding in message.changed}
+    ended = {key_from_proto(key) for key in message.ended}
+    return judged, ended | (changed - {finding.instance for finding in judged})
 
 
 def _observer(message: analysis_pb2.ObserverVerdict) -> Observer:

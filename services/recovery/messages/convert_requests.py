@@ -115,8 +115,8 @@ def change_request_from_proto(kind: ChangeKind, message: Message) -> ChangeReque
 
 def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:
     kinds, states = (
-        [kind_from_proto(each) for each in request.kinds],
-        [state_from_proto(each) for each in request.states],
+        [kind_from_proto(kind) for kind in request.kinds],
+        [state_from_proto(state) for state in request.states],
     )
     if None in kinds:
         raise InvalidField("kinds", "contains an unknown one")
@@ -125,8 +125,8 @@ def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:
     return RecoveryFilter(
         cluster=request.cluster,
         instance=key_from_request(request.instance, "instance") if request.HasField("instance") else None,
-        states=frozenset(each for each in states if each is not None),
-        kinds=frozenset(each for each in kinds if each is not None),
+        states=frozenset(state for state in states if state is not None),
+        kinds=frozenset(kind for kind in kinds if kind is not None),
         since=time_from_request(request, "since_time"),
         until=time_from_request(request, "until_time"),
         automatic=request.automatic if request.HasField("automatic") else None,

@@ -26,9 +26,9 @@ def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: 
     """Return the live instances that may be replicas of a failed one: its cluster, and the replicas it reported."""
     known = snapshot.instances.get(failed)
     reported = known.reported_replicas if known is not None else ()
-    around = {each.key: each for each in snapshot.members(cluster_id)} if cluster_id else {}
+    around = {member.key: member for member in snapshot.members(cluster_id)} if cluster_id else {}
     around |= {key: snapshot.instances[key] for key in reported if key in snapshot.instances}
-    return tuple(each for each in around.values() if each.reading.last_check_valid and each.key != failed)
+    return tuple(member for member in around.values() if member.reading.last_check_valid and member.key != failed)
 
 
 class CurrentReadings:
@@ -42,7 +42,7 @@ class CurrentReadings:
     def snapshot(self) -> TopologySnapshot:
         """Return the topology with the newest reading of each server."""
         snapshot = self._snapshot()
-        newer = [each for each in self._read.values() if _is_newer(each, snapshot.instances.get(each.key))]
+        newer = [server for server in self._read.values() if _is_newer(server, snapshot.instances.get(server.key))]
         return snapshot.with_instances(newer) if newer else snapshot
 
     async def renew(self, recovery: Recovery, now: datetime) -> None:
@@ -53,17 +53,19 @@ class CurrentReadings:
         """
         snapshot = self._snapshot()
         failed, known = recovery.failed, snapshot.instances.get(recovery.failed)
-        frozen = {each.key for each in snapshot.direct_replicas(failed)} if recovery.kind.begins_with_freeze else set()
+        frozen = (
+            {replica.key for replica in snapshot.direct_replicas(failed)} if recovery.kind.begins_with_freeze else set()
+        )
         around = members_around(snapshot, failed, recovery.cluster_id)
-        old = [each for each in around if each.key not in frozen and not is_current(each, known, now)]
+        old = [member for member in around if member.key not in frozen and not is_current(member, known, now)]
         if not old:
             return
-        reading = [asyncio.ensure_future(self._executor.read(each)) for each in old]
+        reading = [asyncio.ensure_future(self._executor.read(member)) for member in old]
         done, late = await asyncio.wait(reading, timeout=_BUDGET_S)
-        for each in late:
-            each.cancel()
-        read = (each.result() for each in done)
-        self._read.update({each.key: each for each in read if each.reading.last_check_valid})
+        for task in late:
+            task.cancel()
+        read = (task.result() for task in done)
+        self._read.update({server.key: server for server in read if server.reading.last_check_valid})
 
 
 def _is_newer(read: Instance, known: Instance | None) -> bool:

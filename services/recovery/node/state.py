@@ -95,14 +95,14 @@ class NodeState:
         removed_clusters: Collection[str],
     ) -> None:
         changed = tuple(instances)
-        before = map(self._topology.instance, (*removed, *(each.key for each in changed)))
-        self._versions.update({each.cluster_id for each in (*before, *changed) if each is not None})
+        before = map(self._topology.instance, (*removed, *(instance.key for instance in changed)))
+        self._versions.update({server.cluster_id for server in (*before, *changed) if server is not None})
         self._topology.change(changed, removed, revision=revision)
         self._topology.change_clusters(clusters, removed_clusters)
 
     def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
         """Update the readings of unchanged instances, and return these; unknown instances are ignored."""
-        known = ((self._topology.instance(each.key), each) for each in renewals)
+        known = ((self._topology.instance(update.key), update) for update in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
         self._topology.renew(changed)
         return changed
@@ -150,12 +150,14 @@ class NodeState:
             if ends:
                 self.on_end(record)
             if not record.open:
-                self.passed_over.update((record.recovery.cluster_id, each) for each in _unpublished(record.recovery))
+                self.passed_over.update(
+                    (record.recovery.cluster_id, subject) for subject in _unpublished(record.recovery)
+                )
 
     def is_named(self, alias: str, *, other_than: str) -> bool:
         """Return whether another cluster has an alias, by the registry or the directory."""
-        names = {key: each.alias for key, each in self.primaries.items()}
-        names |= {key: each.alias for key, each in self.registry.names.items()}
+        names = {key: primary.alias for key, primary in self.primaries.items()}
+        names |= {key: entry.alias for key, entry in self.registry.names.items()}
         return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
 
     def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
@@ -182,16 +184,19 @@ class NodeState:
 
     def open_records(self) -> list[Record]:
         """Return the recoveries that have not ended, oldest first."""
-        return sorted((self.records[each] for each in self._open), key=lambda each: each.recovery.start_time or _EVER)
+        return sorted(
+            (self.records[recovery_id] for recovery_id in self._open),
+            key=lambda record: record.recovery.start_time or _EVER,
+        )
 
     def open_record(self, cluster_id: str) -> Record | None:
         about = map(self.records.__getitem__, self._about.get(cluster_id, ()))
-        return next((each for each in about if each.open and each.recovery.cluster_id == cluster_id), None)
+        return next((record for record in about if record.open and record.recovery.cluster_id == cluster_id), None)
 
     def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[Record, ...]:
         """Return the records of a cluster, and those that name an instance; there can be thousands."""
-        found = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
-        return tuple(map(self.records.__getitem__, found))
+        recovery_ids = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
+        return tuple(map(self.records.__getitem__, recovery_ids))
 
     def former_primaries(self, cluster_id: str) -> frozenset[InstanceKey] | None:
         """Return the servers of a cluster that were replaced or passed over; None: the directory does not have it."""
@@ -214,14 +219,14 @@ class NodeState:
         """Return the ID of a cluster, given its ID, its exact alias or `host:port` of any member; empty stays empty."""
         if not name or name in self.snapshot.clusters:
             return name
-        aliases = {each.recovery.cluster_alias: each.recovery.cluster_id for each in self.records.values()}
+        aliases = {record.recovery.cluster_alias: record.recovery.cluster_id for record in self.records.values()}
         aliases.update({cluster.alias: cluster.cluster_id for cluster in self.snapshot.clusters.values()})
-        known = {each.recovery.cluster_id for each in self.records.values()}
+        known = {record.recovery.cluster_id for record in self.records.values()}
         if name in aliases:
             return aliases[name]
-        found = name if name in known else cluster_of_member(name, self.snapshot.instances)
-        if found:
-            return found
+        cluster_id = name if name in known else cluster_of_member(name, self.snapshot.instances)
+        if cluster_id:
+            return cluster_id
         raise ClusterUnknown(name)
 
 
@@ -252,7 +257,7 @@ class ClusterCache(Generic[T]):
 
 def _names_in(recovery: Recovery) -> set[str | InstanceKey]:
     instances = (recovery.failed, recovery.successor, *(step.instance for step in recovery.steps))
-    return {recovery.cluster_id, *(each for each in instances if each is not None)}
+    return {recovery.cluster_id, *(instance for instance in instances if instance is not None)}
 
 
 def _unpublished(recovery: Recovery) -> tuple[InstanceKey, ...]:
@@ -282,8 +287,8 @@ class RecoveryQueries:
         """Return the matching recoveries, newest first."""
         cluster_id = self._node_state.cluster_of(wanted.cluster)
         records = sorted(self._node_state.records.values(), key=_age, reverse=True)
-        found = (each.recovery for each in records if cluster_id in ("", each.recovery.cluster_id))
-        return [self._corrected(recovery) for recovery in found if wanted.has(recovery)]
+        recoveries = (record.recovery for record in records if cluster_id in ("", record.recovery.cluster_id))
+        return [self._corrected(recovery) for recovery in recoveries if wanted.has(recovery)]
 
     def recovery(self, recovery_id: str) -> Recovery:
         return self._corrected(self._record(recovery_id).recovery)

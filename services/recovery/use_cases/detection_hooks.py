@@ -42,8 +42,8 @@ class DetectionHooks:
         if not self._hooks or not state.ready:
             return
         leads, led = self._node.may_act, bool(state.leadership.leader)
-        found = self._detections.update(state.findings.values(), state.records.values(), now, leads=leads, led=led)
-        for finding in found:
+        detections = self._detections.update(state.findings.values(), state.records.values(), now, leads=leads, led=led)
+        for finding in detections:
             self._due.put_nowait(finding)
 
     def veto(self, finding: Finding) -> str:

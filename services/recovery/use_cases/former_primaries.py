@@ -195,8 +195,8 @@ class FormerPrimaries:
         if not policy.rejoin_automatically:
             return False
         tried = (
-            each.close_time for each in self._state.records.values()
-            if each.recovery.kind is RecoveryKind.REJOIN and each.recovery.failed == instance.key
+            record.close_time for record in self._state.records.values()
+            if record.recovery.kind is RecoveryKind.REJOIN and record.recovery.failed == instance.key
         )  # fmt: skip
         last = max((time for time in tried if time is not None), default=None)
         alone = instance.downtime is not None or instance.maintenance is not None or policy.mode is not Mode.ACT
@@ -214,10 +214,10 @@ class FormerPrimaries:
         policy = self._policies.planning(primary.cluster_id, automatic=True)
         recovery = rejoin(self._node, primary, instance)
         topology = self._policies.topology()
-        made = plan(
+        rejoin_plan = plan(
             Situation(topology, instance.key, now, policy, recovery.kind, recovery.successor, extra=recovery.extra)
         )
-        return made.chosen is not None
+        return rejoin_plan.chosen is not None
 
     async def _rejoin(self, primary: PublishedPrimary, instance: Instance) -> None:
         await self._recoveries.run(rejoin(self._node, primary, instance))
@@ -266,7 +266,7 @@ class FormerPrimaryWatcher:
         token = self._node.token
         absent = self._absent() if token is not None else []
         wanted = {(instance.key, token or 0): (primary, instance) for primary, instance in absent}
-        for place in [each for each in self._standing if each[1] != token]:
+        for place in [entry for entry in self._standing if entry[1] != token]:
             self._standing.pop(place).cancel()
         for place, (primary, instance) in wanted.items():
             task = self._standing.get(place)
@@ -285,32 +285,36 @@ class FormerPrimaryWatcher:
             self._node.executor.keep_sessions((), 0)
             return
         known = node_state.snapshot.instances
-        guarded = (each for each in node_state.primaries.values() if self._may_change(each.cluster_id, each.endpoint))
-        present = [known[each.endpoint] for each in guarded if each.endpoint in known]
+        guarded = (
+            primary
+            for primary in node_state.primaries.values()
+            if self._may_change(primary.cluster_id, primary.endpoint)
+        )
+        present = [known[primary.endpoint] for primary in guarded if primary.endpoint in known]
         self._node.executor.keep_sessions([*present, *absent], token)
 
     def _absent(self) -> list[tuple[PublishedPrimary, Instance]]:
         absent = absent_formers(self._state.snapshot, self._state.primaries)
-        return [each for each in absent if self._may_change(each[0].cluster_id, each[1].key)][:MAX_WATCHED]
+        return [entry for entry in absent if self._may_change(entry[0].cluster_id, entry[1].key)][:MAX_WATCHED]
 
     async def _await_answer(self, primary: PublishedPrimary, instance: Instance, token: int) -> None:
         """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""
         while self._node.token == token and self._is_absent(instance):
             try:
-                found = await self._node.executor.await_answer(
+                answer = await self._node.executor.await_answer(
                     instance, token, partial(self._formers.lock_out, primary, instance)
                 )
             except Exception:  # A hostile server may send anything; it must not end the recoveries of others.
                 log.exception("recovery.former_primary_not_read", extra={"instance": str(instance.key)})
                 await asyncio.sleep(_REST_S)
                 continue
-            if not found.reading.last_check_valid:
+            if not answer.reading.last_check_valid:
                 await asyncio.sleep(_AGAIN_S)
                 continue
-            facts = {"instance": str(instance.key), "cluster": primary.cluster_id, "read_only": found.read_only}
+            facts = {"instance": str(instance.key), "cluster": primary.cluster_id, "read_only": answer.read_only}
             log.info("recovery.former_primary_answers", extra=facts)
-            if found.read_only is False:
-                self._awake.append((token, primary, found))
+            if answer.read_only is False:
+                self._awake.append((token, primary, answer))
                 self._tell()
             await asyncio.sleep(_REST_S)
             return
@@ -318,7 +322,11 @@ class FormerPrimaryWatcher:
     def _tell(self) -> None:
         """Report the servers that respond; those not handled because of another recovery are reported again."""
         token = self._node.token
-        self._awake = [each for each in self._awake if each[0] == token and not self._formers.fence(each[1], each[2])]
+        self._awake = [
+            entry for entry in self._awake if entry[0] == token and not self._formers.fence(entry[1], entry[2])
+        ]
 
     def _is_absent(self, instance: Instance) -> bool:
-        return any(each.key == instance.key for _, each in absent_formers(self._state.snapshot, self._state.primaries))
+        return any(
+            former.key == instance.key for _, former in absent_formers(self._state.snapshot, self._state.primaries)
+        )

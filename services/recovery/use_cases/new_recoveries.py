@@ -137,25 +137,27 @@ def _new(
 
 def _known_errant(node: RecoveryNode, former: Instance) -> ExtraTransactions | None:
     """Return the latest classification of a former primary's errant transactions since it was replaced."""
-    told = [
-        each
-        for each in _records_of(node, former)
-        if each.recovery.extra is not None or each.recovery.counts_as_promotion
+    records = [
+        record
+        for record in _records_of(node, former)
+        if record.recovery.extra is not None or record.recovery.counts_as_promotion
     ]
-    newest = max(told, key=lambda each: each.log_index, default=None)
+    newest = max(records, key=lambda record: record.log_index, default=None)
     return newest.recovery.extra if newest is not None else None
 
 
 def _acknowledged_until_replaced(node: RecoveryNode, former: Instance) -> Loss:
     """Return what the failover that replaced a primary recorded about its acknowledged transactions."""
-    replaced = (each for each in _records_of(node, former) if each.recovery.counts_as_promotion)
-    newest = max(replaced, key=lambda each: each.log_index, default=None)
+    replaced = (record for record in _records_of(node, former) if record.recovery.counts_as_promotion)
+    newest = max(replaced, key=lambda record: record.log_index, default=None)
     loss = newest.recovery.loss if newest is not None else None
     return Loss(LossState.UNKNOWN, acknowledged=loss.acknowledged if loss is not None else AcknowledgedTransactions())
 
 
 def _records_of(node: RecoveryNode, former: Instance) -> list[Record]:
-    return [each for each in node.state.records.values() if each.recovery.failed_server_uuid == former.server_uuid]
+    return [
+        record for record in node.state.records.values() if record.recovery.failed_server_uuid == former.server_uuid
+    ]
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:

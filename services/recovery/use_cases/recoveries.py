@@ -95,7 +95,7 @@ class Recoveries:
         return self._working.keys()
 
     def start(
-        self, cluster_id: str, work: Work, told: asyncio.Future[Any] | None = None, *, even_if_resting: bool = False
+        self, cluster_id: str, work: Work, reply: asyncio.Future[Any] | None = None, *, even_if_resting: bool = False
     ) -> bool:
         """Start work on a cluster unless some is running there; return whether it was started.
 
@@ -105,31 +105,31 @@ class Recoveries:
         """
         if cluster_id in self._working or (cluster_id in self._resting and not even_if_resting):
             return False
-        self._working[cluster_id] = self._tasks.create_task(self._run(cluster_id, work, told))
+        self._working[cluster_id] = self._tasks.create_task(self._run(cluster_id, work, reply))
         return True
 
-    async def _run(self, cluster_id: str, work: Work, told: asyncio.Future[Any] | None) -> None:
+    async def _run(self, cluster_id: str, work: Work, reply: asyncio.Future[Any] | None) -> None:
         try:
             await work()
         except LeaseLost as lost:
             log.warning("recovery.stopped", extra={"cluster": cluster_id, "problem": str(lost)})
-            self._tell(told, lost)
+            self._tell(reply, lost)
             self._rest(cluster_id, _SHORT_REST_S)
         except (DomainError, JournalRefused, JournalUnavailable) as refused:
             log.warning("recovery.refused", extra={"cluster": cluster_id, "problem": str(refused)})
-            self._tell(told, refused)
+            self._tell(reply, refused)
             self._rest(cluster_id, _LONG_REST_S if isinstance(refused, JournalRefused) else _SHORT_REST_S)
         except Exception as error:  # An error in one recovery must not end the others.
             log.error("recovery.internal_error", exc_info=error, extra={"cluster": cluster_id})
-            self._tell(told, error)
+            self._tell(reply, error)
             self._rest(cluster_id, _LONG_REST_S)
         finally:
             del self._working[cluster_id]
             self._changed()
 
-    def _tell(self, told: asyncio.Future[Any] | None, error: Exception) -> None:
-        if told is not None and not told.done():
-            told.set_exception(error)
+    def _tell(self, reply: asyncio.Future[Any] | None, error: Exception) -> None:
+        if reply is not None and not reply.done():
+            reply.set_exception(error)
 
     def _rest(self, cluster_id: str, rest_s: float) -> None:
         self._resting.add(cluster_id)
@@ -349,9 +349,10 @@ class StartSlots:
             progress: A number that increases with each step of a running recovery, by cluster.
         """
         now_s = self._clock_s()
-        known = {each: moved for each, moved in self._moved.items() if each in progress}
+        known = {cluster_id: moved for cluster_id, moved in self._moved.items() if cluster_id in progress}
         self._moved = {
-            each: moved if moved[0] == progress[each] else (progress[each], now_s) for each, moved in known.items()
+            cluster_id: moved if moved[0] == progress[cluster_id] else (progress[cluster_id], now_s)
+            for cluster_id, moved in known.items()
         }
         return sum(now_s - since_s < _IDLE_S for _, since_s in self._moved.values()) < _AT_ONCE
 

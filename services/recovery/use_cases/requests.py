@@ -107,7 +107,7 @@ class Requests:
         epoch = self._require_epoch(cluster, expected.epoch)
         planned = await self.plan_on(cluster, kind, terms, expected)
         if planned.refusal is not None or planned.chosen is None:
-            reasons = {str(each.instance): each.reason for each in planned.candidates}
+            reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             refusal = planned.refusal or PlanRefusal.NO_PROMOTION_CANDIDATE
             raise PlanRefused(str(planned.failed), refusal, planned.refusal_reason, reasons)
         if self._known_as(expected.target) not in (None, planned.chosen):
@@ -167,15 +167,15 @@ class Requests:
             return known.recovery
         self._node.require_may_act()
         epoch = self._require_epoch(str(instance), expected.epoch)
-        found = self._instance(instance)
-        primary = self._state.primaries.get(found.cluster_id)
-        planned = await self.plan(found.key, RecoveryKind.REJOIN)
+        server = self._instance(instance)
+        primary = self._state.primaries.get(server.cluster_id)
+        planned = await self.plan(server.key, RecoveryKind.REJOIN)
         # Errant transactions can be classified only after it is read-only, so the recovery decides about them.
         if primary is None or planned.refusal not in (None, PlanRefusal.QUARANTINED):
             raise PlanRefused(
-                str(found.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
+                str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
             )
-        return await self._start(rejoin(self._node, primary, found, request_id, requested_by), epoch)
+        return await self._start(rejoin(self._node, primary, server, request_id, requested_by), epoch)
 
     async def _plan_rejoin(self, situation: Situation, target: InstanceKey | None) -> FailoverPlan:
         """Plan a rejoin to the primary in the directory, which is read again with its replicas."""
@@ -184,11 +184,13 @@ class Requests:
         snapshot = situation.snapshot
         if present is not None and present in snapshot.instances:
             affected = (snapshot.instances[present], *snapshot.direct_replicas(present))
-            others = [each for each in affected if each.key != situation.failed]
-            read = await asyncio.gather(*(self._node.executor.read(each) for each in others))
+            others = [server for server in affected if server.key != situation.failed]
+            read = await asyncio.gather(*(self._node.executor.read(server) for server in others))
             snapshot = snapshot.with_instances(read)
-        told = [each for each in self._state.records.values() if each.recovery.failed == situation.failed]
-        newest = max((each for each in told if each.recovery.extra), key=lambda each: each.log_index, default=None)
+        records = [record for record in self._state.records.values() if record.recovery.failed == situation.failed]
+        newest = max(
+            (record for record in records if record.recovery.extra), key=lambda record: record.log_index, default=None
+        )
         extra = newest.recovery.extra if newest is not None else None
         return self._dry_run(
             replace(situation, kind=RecoveryKind.REJOIN, snapshot=snapshot, target=present, extra=extra)
@@ -233,7 +235,7 @@ class Requests:
             raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
         planned = plan(replace(self._node.situation(failed), kind=finding.recovery))
         if planned.chosen is None:
-            reasons = {str(each.instance): each.reason for each in planned.candidates}
+            reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
         return finding
 
@@ -267,10 +269,10 @@ class Requests:
         return self._dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
 
     def _instance(self, endpoint: InstanceKey) -> Instance:
-        found = self._policies.topology().at(endpoint)
-        if found is None:
+        instance = self._policies.topology().at(endpoint)
+        if instance is None:
             raise InstanceUnknown(str(endpoint))
-        return found
+        return instance
 
     def _known_as(self, endpoint: InstanceKey | None) -> InstanceKey | None:
         return None if endpoint is None else self._state.snapshot.known_as(endpoint)
@@ -284,7 +286,7 @@ class Requests:
         snapshot = self._policies.topology()
         # The primary is read first: replicas may lack what it executes later, but must not seem to have more.
         primary = await self._node.executor.read(known)
-        others = await asyncio.gather(*(self._node.executor.read(each) for each in _affected(snapshot, known)))
+        others = await asyncio.gather(*(self._node.executor.read(server) for server in _affected(snapshot, known)))
         primaries = (primary,) if primary.reading.last_check_valid else ()
         return replace(self._node.situation(known.key), snapshot=snapshot.with_instances((*primaries, *others)))
 
@@ -304,7 +306,7 @@ class Requests:
             former_primaries=self._state.former_primaries(instance.cluster_id),
         )
         for group in affected(context):
-            read = await asyncio.gather(*(self._node.executor.read(each, settings=True) for each in group))
+            read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))
             context = replace(context, snapshot=context.snapshot.with_instances(read))
         details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
         return plan_change(replace(context, details=details))
@@ -340,11 +342,12 @@ class Requests:
 def _affected(snapshot: TopologySnapshot, failed: Instance) -> tuple[Instance, ...]:
     """Return the instances that a plan needs besides the failed one: its cluster, its sources and their replicas."""
     sources = [snapshot.instances[key] for key in failed.sources if key in snapshot.instances]
-    siblings = [each for source in sources for each in snapshot.direct_replicas(source.key)]
+    siblings = [sibling for source in sources for sibling in snapshot.direct_replicas(source.key)]
     descendants = descendants_below(snapshot, dead_between(snapshot, failed.key))
     members = members_around(snapshot, failed.key, failed.cluster_id)
-    found = {
-        each.key: each for each in (*snapshot.direct_replicas(failed.key), *sources, *siblings, *descendants, *members)
+    affected = {
+        server.key: server
+        for server in (*snapshot.direct_replicas(failed.key), *sources, *siblings, *descendants, *members)
     }
-    found.pop(failed.key, None)
-    return tuple(found[key] for key in sorted(found))
+    affected.pop(failed.key, None)
+    return tuple(affected[key] for key in sorted(affected))

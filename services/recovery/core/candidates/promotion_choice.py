@@ -123,7 +123,7 @@ def is_ideal(search: Search) -> bool:
     first = search.first
     if not search.failed_known or not near(first, search.failed):
         return False
-    best_rule = all(first.promotion_rule.value <= each.promotion_rule.value for each in search.choice.followers)
+    best_rule = all(first.promotion_rule.value <= replica.promotion_rule.value for replica in search.choice.followers)
     return first.promotion_rule in PREFERRED or (best_rule and first.promotion_rule is not PromotionRule.MUST_NOT)
 
 
@@ -133,19 +133,19 @@ def find_replacement(search: Search) -> ReplacementCandidate | None:
     Each search takes the last match by host and port, as orchestrator does.
     """
     first, failed, policy = search.first, search.failed, search.policy
-    preferred = [each for each in search.members if each.promotion_rule in PREFERRED and search.can(each)]
+    preferred = [member for member in search.members if member.promotion_rule in PREFERRED and search.can(member)]
     first_preferred, first_geo = first.promotion_rule in PREFERRED, not why_too_far(first, failed, policy)
     by_failed = search.failed_known
     if first_preferred and by_failed and near(first, failed):
         return None
-    beside_failed = [each for each in preferred if by_failed and near(each, failed)]
+    beside_failed = [candidate for candidate in preferred if by_failed and near(candidate, failed)]
     if beside_failed:
         return _last(beside_failed, f"is preferred and in the same location as {failed.key}")
     if first_preferred and first_geo:
         return None
-    if preferred_there := [each for each in preferred if near(each, first)]:
+    if preferred_there := [candidate for candidate in preferred if near(candidate, first)]:
         return _last(preferred_there, f"is preferred and in the same location as {first.key}")
-    if preferred_allowed := [each for each in preferred if not why_too_far(each, failed, policy)]:
+    if preferred_allowed := [candidate for candidate in preferred if not why_too_far(candidate, failed, policy)]:
         return _last(preferred_allowed, "is preferred")
     if first_geo and first.promotion_rule is not PromotionRule.PREFER_NOT:
         return None
@@ -156,16 +156,16 @@ def _neutral(search: Search) -> ReplacementCandidate | None:
     """Search replicas with a neutral promotion rule, if the most advanced one is too far away or not preferred."""
     first, failed = search.first, search.failed
     neutral = [e for e in search.members if e.promotion_rule is PromotionRule.NEUTRAL and search.can(e)]
-    if beside_failed := [each for each in neutral if search.failed_known and near(each, failed)]:
+    if beside_failed := [candidate for candidate in neutral if search.failed_known and near(candidate, failed)]:
         return _last(beside_failed, f"is in the same location as {failed.key}")
-    if beside_first := [each for each in neutral if near(each, first)]:
+    if beside_first := [candidate for candidate in neutral if near(candidate, first)]:
         return _last(beside_first, f"is in the same location as {first.key}")
-    allowed = [each for each in neutral if not why_too_far(each, failed, search.policy)]
+    allowed = [candidate for candidate in neutral if not why_too_far(candidate, failed, search.policy)]
     return _last(allowed, "is in a location where a promotion is allowed") if allowed else None
 
 
-def _last(found: Sequence[Instance], reason: str) -> ReplacementCandidate:
-    return ReplacementCandidate(max(found, key=lambda instance: instance.key), reason)
+def _last(candidates: Sequence[Instance], reason: str) -> ReplacementCandidate:
+    return ReplacementCandidate(max(candidates, key=lambda instance: instance.key), reason)
 
 
 _UNWANTED: Final = frozenset(
@@ -186,8 +186,12 @@ def find_catch_up_source(search: Search, successor: Instance) -> Instance | None
     if not search.choice.field.by_gtid or successor.key in search.passed_over:
         return None
     refusals = search.choice.refusals
-    unwanted = (each for each in search.choice.ordered if each.key in refusals and refusals[each.key][0] in _UNWANTED)
-    return next((each for each in unwanted if _feeds(each, successor, search)), None)
+    unwanted = (
+        replica
+        for replica in search.choice.ordered
+        if replica.key in refusals and refusals[replica.key][0] in _UNWANTED
+    )
+    return next((replica for replica in unwanted if _feeds(replica, successor, search)), None)
 
 
 def _feeds(replica: Instance, successor: Instance, search: Search) -> bool:
@@ -309,11 +313,11 @@ def _lag(successor: Instance, failed: Instance, source: InstanceKey, policy: Pla
     if limit is None:
         return None
     lag = lag_at_failure(successor, failed, source)
-    said = f"fail_promotion_on_lag is {limit.total_seconds():g} s"
+    limit_text = f"fail_promotion_on_lag is {limit.total_seconds():g} s"
     if lag is not None and lag >= limit:
-        return Refusal.LAGGING, f"it lagged {lag.total_seconds():g} s when the primary was last seen, and {said}"
+        return Refusal.LAGGING, f"it lagged {lag.total_seconds():g} s when the primary was last seen, and {limit_text}"
     if lag is None and not applied_all(successor, source):
-        return Refusal.LAGGING, f"its lag is unknown and it has not applied its relay log, and {said}"
+        return Refusal.LAGGING, f"its lag is unknown and it has not applied its relay log, and {limit_text}"
     return None
 
 

@@ -118,8 +118,8 @@ class Field:
     def lacking(self) -> Mapping[InstanceKey, GtidSet | None]:
         """The transactions that other replicas received and each one lacks; None = unknown."""
         return {
-            key: None if each.everything is None else missing(self.newest, each.everything)
-            for key, each in self.holdings.items()
+            key: None if holding.everything is None else missing(self.newest, holding.everything)
+            for key, holding in self.holdings.items()
         }
 
     def stranded_count(self, candidate: Instance) -> int:
@@ -142,7 +142,7 @@ class Field:
         mine = received_position(replica, self.failed.key)
         if mine is None:
             return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
-        others = (received_position(each, self.failed.key) for each in self.replicas)
+        others = (received_position(other, self.failed.key) for other in self.replicas)
         return sum(1 for other in others if other is not None and other.follows(mine))
 
 
@@ -164,19 +164,19 @@ def _field(
     flavor = failed.flavor or (flavors.most_common(1)[0][0] if flavors else Flavor.MYSQL)
     uuids = [replica.server_uuid for replica in replicas]
     several = any(len(replica.channels) > 1 for replica in replicas)  # Only these are compared with the others.
-    known = [received(each, failed.key) for each in replicas if len(each.channels) == 1] if several else ()
+    known = [received(replica, failed.key) for replica in replicas if len(replica.channels) == 1] if several else ()
     holdings = {
         replica.key: held(replica, failed, uuids, known) if replica.flavor is flavor else Held(None, None)
         for replica in replicas
     }
-    found = (held.replicated for held in holdings.values())
+    gtid_sets = (held.replicated for held in holdings.values())
     return Field(
         failed=failed,
         flavor=flavor,
         by_gtid=_by_gtid(replicas, failed.key, flavor),
         replicas=replicas,
         holdings=holdings,
-        newest=union_all(flavor, (each for each in found if each is not None)),
+        newest=union_all(flavor, (gtid_set for gtid_set in gtid_sets if gtid_set is not None)),
         usual_version=_most_frequent_version(replicas),
         usual_format=_most_frequent_format(replicas),
         policy=policy,
@@ -392,7 +392,7 @@ def choose_candidate(
     refused.update({key: (Refusal.FILTERS_DIFFER, why) for key, why in tuple(_partial(ordered, refused))})
     regular = next((replica for replica in ordered if replica.key not in refused), None)
     left = (LAST_RESORT, IF_WANTED) if wanted else (LAST_RESORT,)
-    resorts = (next((each for each in ordered if refused[each.key][0] in why), None) for why in left)
+    resorts = (next((replica for replica in ordered if refused[replica.key][0] in why), None) for why in left)
     chosen = regular or next(filter(None, resorts), None)
     return _choice(chosen, ordered, refused, field)
 
@@ -403,7 +403,7 @@ def _choice(
     refused: Mapping[InstanceKey, tuple[Refusal, str]],
     field: Field,
 ) -> Choice:
-    others = [replica for replica in sorted(ordered, key=lambda each: each.key) if replica is not chosen]
+    others = [replica for replica in sorted(ordered, key=lambda candidate: candidate.key) if replica is not chosen]
     lost = {replica.key: why for replica in others if chosen and (why := why_lost(replica, chosen, field))}
     followers = tuple(replica for replica in others if chosen and replica.key not in lost)
     listed = _listed(ordered, chosen, refused, lost, field)
@@ -417,9 +417,9 @@ def _listed(
     lost: Mapping[InstanceKey, str],
     field: Field,
 ) -> tuple[PromotionCandidate, ...]:
-    first = [each for each in ordered if each is chosen]
-    eligible = [each for each in ordered if each is not chosen and each.key not in refused]
-    rest = [each for each in ordered if each is not chosen and each.key in refused]
+    first = [replica for replica in ordered if replica is chosen]
+    eligible = [replica for replica in ordered if replica is not chosen and replica.key not in refused]
+    rest = [replica for replica in ordered if replica is not chosen and replica.key in refused]
     entries = []
     for replica in (*first, *eligible, *rest):
         refusal, why = refused.get(replica.key, (None, ""))
@@ -442,11 +442,14 @@ def ranked(entries: Sequence[PromotionCandidate]) -> tuple[PromotionCandidate, .
     """Return candidates with the chosen one first, the refused ones last, and their ranks."""
     kept = sorted(
         entries,
-        key=lambda each: (each.verdict is not CandidateVerdict.CHOSEN, each.verdict is CandidateVerdict.REFUSED),
+        key=lambda candidate: (
+            candidate.verdict is not CandidateVerdict.CHOSEN,
+            candidate.verdict is CandidateVerdict.REFUSED,
+        ),
     )
     return tuple(
-        replace(each, rank=0 if each.verdict is CandidateVerdict.REFUSED else place)
-        for place, each in enumerate(kept, start=1)
+        replace(candidate, rank=0 if candidate.verdict is CandidateVerdict.REFUSED else place)
+        for place, candidate in enumerate(kept, start=1)
     )
 
 
@@ -459,9 +462,11 @@ def _position(replica: Instance, field: Field) -> str:
         where = received_position(replica, field.failed.key)
         return f"received up to {where.file}:{where.position}" if where is not None else "its position is not known"
     lacks = field.lacking[replica.key]
-    said = f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"
+    description = f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"
     errant = field.holdings[replica.key].errant
-    return f"{said}; has errant transactions that {field.failed.key} never had: {errant}" if errant else said
+    return (
+        f"{description}; has errant transactions that {field.failed.key} never had: {errant}" if errant else description
+    )
 
 
 def _entry(replica: Instance, verdict: CandidateVerdict, reason: str, field: Field) -> PromotionCandidate:

@@ -206,7 +206,7 @@ class Recovery:
 
     def source_after(self, replica: InstanceKey) -> InstanceKey | None:
         """Return the source that a server should have in the end: the one that was planned, or the new primary."""
-        planned = (each.source for each in self.candidates if each.instance == replica)
+        planned = (candidate.source for candidate in self.candidates if candidate.instance == replica)
         given = (
             step.source
             for step in reversed(self.steps)

@@ -129,7 +129,7 @@ def _choice(situation: Situation) -> Choice:
 def _search(situation: Situation, choice: Choice, chosen: Instance) -> Search:
     below = situation.snapshot.direct_replicas(chosen.key)
     left_out = {*situation.passed_over, *situation.excluded, situation.failed, chosen.key}
-    members = {each.key: each for each in (*below, *situation.replicas)}
+    members = {replica.key: replica for replica in (*below, *situation.replicas)}
     searched = tuple(members[key] for key in sorted(members) if key not in left_out)
     known = situation.failed in situation.snapshot.instances
     return Search(situation.primary, known, choice, searched, situation.policy, situation.passed_over)
@@ -142,23 +142,23 @@ def _despite_veto(situation: Situation, search: Search, vetoed: FailoverPlan) ->
     """
     choice, primary = search.choice, situation.primary
     vetoes = {
-        each.key: forbidden
-        for each in (*choice.ordered, *search.members)
-        if (forbidden := own_veto(each, primary, read_from(each, situation.failed), situation.policy)) is not None
+        replica.key: forbidden
+        for replica in (*choice.ordered, *search.members)
+        if (forbidden := own_veto(replica, primary, read_from(replica, situation.failed), situation.policy)) is not None
     }
     refusals = {**vetoes, **choice.refusals}
-    allowed = next((each for each in choice.ordered if each.key not in refusals), None)
+    allowed = next((replica for replica in choice.ordered if replica.key not in refusals), None)
     if allowed is None:
         return replace(vetoed, candidates=choice.instead(None, {**choice.refusals, **vetoes}).candidates)
     among = _search(situation, choice.instead(allowed, refusals), allowed)
-    able = tuple(each for each in among.members if each.key not in vetoes)
+    able = tuple(member for member in among.members if member.key not in vetoes)
     plan = _best(situation, replace(among, members=able))
     return vetoed if plan.chosen is None else plan
 
 
 def _to_target(situation: Situation, search: Search, target: InstanceKey) -> FailoverPlan:
     """Plan the promotion of the requested replica; if it cannot be promoted, another one is."""
-    named = next((each for each in situation.replicas if each.key == target), None)
+    named = next((replica for replica in situation.replicas if replica.key == target), None)
     listed = search.choice.candidates
     if named is None:
         reason = f"{target} does not replicate from {situation.failed}"
@@ -212,8 +212,10 @@ def refused(
     situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str
 ) -> FailoverPlan:
     none_chosen = [
-        replace(each, verdict=CandidateVerdict.ELIGIBLE) if each.verdict is CandidateVerdict.CHOSEN else each
-        for each in candidates
+        replace(candidate, verdict=CandidateVerdict.ELIGIBLE)
+        if candidate.verdict is CandidateVerdict.CHOSEN
+        else candidate
+        for candidate in candidates
     ]
     return situation.plan(
         None, (), _WITHOUT_PROMOTION, candidates=ranked(none_chosen), refusal=refusal, refusal_reason=reason
@@ -222,7 +224,9 @@ def refused(
 
 def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate]) -> FailoverPlan:
     """Return a plan without steps because no replica may be promoted, with the reason for each."""
-    reasons = "; ".join(f"{each.instance}: {each.reason}" for each in candidates) or "it has no known replica"
+    reasons = (
+        "; ".join(f"{candidate.instance}: {candidate.reason}" for candidate in candidates) or "it has no known replica"
+    )
     hints = _hint_at_refused(situation, candidates) + _hint_at_descendants(situation)
     reason = f"no replica may be promoted ({reasons}){hints}"
     return refused(situation, candidates, PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
@@ -230,7 +234,7 @@ def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate])
 
 def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
     """Return the replicas that only an operator may have promoted, as an addition to a reason; empty = none."""
-    left = ", ".join(str(each.instance) for each in candidates if each.refusal in IF_WANTED)
+    left = ", ".join(str(candidate.instance) for candidate in candidates if candidate.refusal in IF_WANTED)
     if not left or situation.is_forced:
         return ""
     return f"; `primacy failover` promotes {left} anyway; its replication from other sources then stops"
@@ -241,7 +245,7 @@ def _hint_at_descendants(situation: Situation) -> str:
     if situation.is_forced or situation.kind is not RecoveryKind.DEAD_PRIMARY:
         return ""
     descendants = descendants_below(situation.snapshot, dead_between(situation.snapshot, situation.failed))
-    able = ", ".join(str(each.key) for each in descendants if each.reading.last_check_valid)
+    able = ", ".join(str(descendant.key) for descendant in descendants if descendant.reading.last_check_valid)
     if not able:
         return ""
     return (
@@ -251,7 +255,7 @@ def _hint_at_descendants(situation: Situation) -> str:
 
 
 def _candidates(promotion_choice: PromotionChoice, forbidden: Veto | None) -> tuple[PromotionCandidate, ...]:
-    listed = {each.instance: each for each in promotion_choice.choice.candidates}
+    listed = {candidate.instance: candidate for candidate in promotion_choice.choice.candidates}
     successor, interim = promotion_choice.successor.key, promotion_choice.interim
     if promotion_choice.reason:
         entry = listed.get(successor, PromotionCandidate(successor, CandidateVerdict.CHOSEN))
@@ -273,7 +277,7 @@ def _candidates(promotion_choice: PromotionChoice, forbidden: Veto | None) -> tu
 
 
 def other_of_pair(situation: Situation) -> Instance | None:
-    pair = [each for each in situation.replicas if each.key in situation.primary.sources]
+    pair = [replica for replica in situation.replicas if replica.key in situation.primary.sources]
     return pair[0] if pair else None
 
 

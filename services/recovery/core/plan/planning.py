@@ -36,10 +36,12 @@ from services.shared.topology.server import Flavor
 def plan_reconnect(situation: Situation) -> FailoverPlan:
     """Plan to stop and start the IO threads of replicas that report a running connection."""
     source = situation.failed
-    looked = [(each, _why_left_out(each, source)) for each in situation.replicas]
-    entries = tuple(PromotionCandidate.of(each.key, why, "its IO thread reconnects") for each, why in looked)
+    looked = [(replica, _why_left_out(replica, source)) for replica in situation.replicas]
+    entries = tuple(PromotionCandidate.of(replica.key, why, "its IO thread reconnects") for replica, why in looked)
     steps = [
-        step_on(each, StepKind.RECONNECT, sequences.reconnect(each, source)) for each, why in looked if why is None
+        step_on(replica, StepKind.RECONNECT, sequences.reconnect(replica, source))
+        for replica, why in looked
+        if why is None
     ]
     if not steps:
         reason = f"no replica of {source} could reconnect without a risk to its relay log"

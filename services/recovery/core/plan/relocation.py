@@ -74,7 +74,7 @@ def _why_not_below(replica: Instance, target: Instance, situation: Situation) ->
     objection = why_not_replicate_from(replica, target, situation.policy)
     if objection:
         return f"cannot replicate from {target.key}: {objection}"
-    channel = next((each for each in replica.channels if each.source == situation.failed), None)
+    channel = next((channel for channel in replica.channels if channel.source == situation.failed), None)
     if channel is None or not channel.gtid_positioning or replica.flavor is not target.flavor:
         return f"cannot be pointed at {target.key} without GTID: its positions are not valid there"
     theirs = _will_have(target, situation)
@@ -89,7 +89,7 @@ def _will_have(target: Instance, situation: Situation) -> Held:
     """
     source = target.sources[0] if target.sources else target.key
     everything = received(target, source)
-    for above in (instance_of(situation.snapshot, each) for each in target.sources):
+    for above in (instance_of(situation.snapshot, source) for source in target.sources):
         upstream = executed(above)
         if everything is not None and target.flavor is Flavor.MYSQL and type(upstream) is type(everything):
             assert upstream is not None
@@ -106,8 +106,8 @@ def plan_moves(
         moves: The new sources; a replica without one is lost.
     """
     listed = dict(weighed)
-    lost = [each for each in situation.replicas if each.key not in moves.sources]
-    by_key = {each.key: each for each in situation.replicas}
+    lost = [replica for replica in situation.replicas if replica.key not in moves.sources]
+    by_key = {replica.key: replica for replica in situation.replicas}
     targets = {successor, *moves.sources.values()}
     for key in sorted(targets):
         entry = listed.get(key, PromotionCandidate(key, CandidateVerdict.ELIGIBLE, reason="takes over replicas"))
@@ -124,7 +124,7 @@ def plan_moves(
         steps,
         NO_LOSS,
         candidates=ranked(tuple(listed.values())),
-        lost_replicas=tuple(sorted(each.key for each in lost)),
+        lost_replicas=tuple(sorted(replica.key for replica in lost)),
         followers=tuple(sorted(moves.sources)),
     )
 
@@ -134,12 +134,12 @@ def plan_intermediate(situation: Situation) -> FailoverPlan:
     failed = situation.primary
     above = _healthy_above(situation)
     siblings = _siblings(situation)
-    listed = {each.key: _entry(each, situation) for each in siblings}
-    reachable = [each for each in situation.replicas if each.reading.last_check_valid]
+    listed = {sibling.key: _entry(sibling, situation) for sibling in siblings}
+    reachable = [replica for replica in situation.replicas if replica.reading.last_check_valid]
     if not reachable:
         reason = f"{failed.key} has no {'replica that responds' if situation.replicas else 'replicas'}"
         return refused(situation, tuple(listed.values()), PlanRefusal.NO_REPLICAS, reason)
-    sibling = _best_sibling([each for each in siblings if listed[each.key].refusal is None], failed)
+    sibling = _best_sibling([sibling for sibling in siblings if listed[sibling.key].refusal is None], failed)
     moves = Moves(reachable)
     successor = _resolve(situation, moves, sibling, above)
     if successor is None:
@@ -178,9 +178,11 @@ def _regroup(situation: Situation, moves: Moves) -> InstanceKey | None:
     leader = choice.chosen
     for follower in choice.followers:
         moves.sources[follower.key] = leader.key
-    moves.left = [each for each in moves.left if each.key not in moves.sources]
+    moves.left = [replica for replica in moves.left if replica.key not in moves.sources]
     moves.why_not.update(choice.lost)
-    ahead = any(not why_not_replicate_from(each, leader, situation.policy) for each in moves.left if each is not leader)
+    ahead = any(
+        not why_not_replicate_from(replica, leader, situation.policy) for replica in moves.left if replica is not leader
+    )
     return None if ahead else leader.key
 
 
@@ -201,13 +203,13 @@ def _siblings(situation: Situation) -> list[Instance]:
     failed = situation.primary
     if not failed.sources:
         return []
-    beside = [each for each in situation.snapshot.direct_replicas(failed.sources[0]) if each.key != failed.key]
+    beside = [sibling for sibling in situation.snapshot.direct_replicas(failed.sources[0]) if sibling.key != failed.key]
     return sorted(
         beside,
-        key=lambda each: (
-            -_replica_count(each, situation),
-            sum(_has_more(other, each) for other in beside),
-            each.key,
+        key=lambda sibling: (
+            -_replica_count(sibling, situation),
+            sum(_has_more(other, sibling) for other in beside),
+            sibling.key,
         ),
     )
 
@@ -260,11 +262,11 @@ def _why_behind(sibling: Instance, failed: Instance) -> tuple[Refusal, str] | No
 
 def _best_sibling(siblings: Sequence[Instance], failed: Instance) -> Instance | None:
     """Return the first sibling that is preferred and near; else preferred; else near; else any."""
-    preferred = [each for each in siblings if each.promotion_rule in PREFERRED]
+    preferred = [sibling for sibling in siblings if sibling.promotion_rule in PREFERRED]
     by_wish = (
-        *(each for each in preferred if near(each, failed)),
+        *(sibling for sibling in preferred if near(sibling, failed)),
         *preferred,
-        *(each for each in siblings if near(each, failed)),
+        *(sibling for sibling in siblings if near(sibling, failed)),
         *siblings,
     )
     return by_wish[0] if by_wish else None
@@ -280,9 +282,9 @@ def plan_group_member(situation: Situation) -> FailoverPlan:
     """Plan new sources for the replicas of a dead group member, as if it were dead now."""
     failed = situation.primary
     members = _other_members(situation)
-    weighed = {each.key: _group_entry(each) for each in members}
+    weighed = {member.key: _group_entry(member) for member in members}
     listed = tuple(weighed.values())
-    reachable = [each for each in situation.replicas if each.reading.last_check_valid]
+    reachable = [replica for replica in situation.replicas if replica.reading.last_check_valid]
     if not reachable:
         return refused(situation, listed, PlanRefusal.NO_REPLICAS, f"{failed.key} has no replica that responds")
     moves = Moves(reachable)
@@ -292,7 +294,7 @@ def plan_group_member(situation: Situation) -> FailoverPlan:
     if not moves.sources:
         return refused(situation, listed, PlanRefusal.NOWHERE_TO_RELOCATE, _why_nowhere(situation, members, moves))
     taken = set(moves.sources.values())
-    successor = next(each.key for each in members if each.key in taken)
+    successor = next(member.key for member in members if member.key in taken)
     return plan_moves(situation, moves, successor, weighed)
 
 
@@ -311,11 +313,11 @@ def _other_members(situation: Situation) -> list[Instance]:
     if group is None or not group.name:
         return []
     others = [
-        each
-        for each in situation.snapshot.instances.values()
-        if each.key != situation.failed and each.group is not None and each.group.name == group.name
+        instance
+        for instance in situation.snapshot.instances.values()
+        if instance.key != situation.failed and instance.group is not None and instance.group.name == group.name
     ]
-    return sorted(others, key=lambda each: (_takes_writes(each), each.key))
+    return sorted(others, key=lambda member: (_takes_writes(member), member.key))
 
 
 def _takes_writes(member: Instance) -> bool:

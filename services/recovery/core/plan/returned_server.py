@@ -175,10 +175,10 @@ def _clone(situation: Situation, former: Instance, present: Instance, given_up: 
 def _donor(situation: Situation, former: Instance, present: Instance) -> Instance | None:
     """Return the clone donor: a healthy replica of the current primary, near ones first; else the primary itself."""
     replicas = situation.snapshot.direct_replicas(present.key)
-    fit = [each for each in (*replicas, present) if each.key != former.key and _may_donate(each, former)]
+    fit = [server for server in (*replicas, present) if server.key != former.key and _may_donate(server, former)]
     return min(
         fit,
-        key=lambda each: (each.key == present.key, each.data_center != former.data_center, each.key),
+        key=lambda server: (server.key == present.key, server.data_center != former.data_center, server.key),
         default=None,
     )
 
@@ -258,7 +258,11 @@ def recovered_replicas(snapshot: TopologySnapshot, records: Iterable[Record], no
         for key in record.recovery.lost_replicas:
             until = (record.close_time or now) + SETTLED
             settled[key] = max(until, settled.get(key, until))
-    well = (each.key for each in snapshot.instances.values() if in_our_downtime(each) and _is_well(each, snapshot))
+    well = (
+        instance.key
+        for instance in snapshot.instances.values()
+        if in_our_downtime(instance) and _is_well(instance, snapshot)
+    )
     return sorted(key for key in well if now >= settled.get(key, now))
 
 

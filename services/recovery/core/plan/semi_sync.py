@@ -53,7 +53,7 @@ def acknowledges_at_start(situation: Situation, replica: Instance) -> bool | Non
     needed = _needed(situation.primary)
     if needed is None or situation.primary.semi_sync.clients is None:
         return None
-    running = (replace(each, io_state=ThreadState.ON, sql_state=ThreadState.ON) for each in replica.channels)
+    running = (replace(channel, io_state=ThreadState.ON, sql_state=ThreadState.ON) for channel in replica.channels)
     started = replace(replica, channels=tuple(running))
     around = replace(situation, snapshot=situation.snapshot.with_instances([started]))
     switched_on, switched_off = _switches(around, needed, policy.enforce_exact_semi_sync_replicas)
@@ -65,16 +65,18 @@ def _needed(primary: Instance) -> int | None:
 
 
 def _switches(situation: Situation, needed: int, exact: bool) -> tuple[list[Instance], list[Instance]]:
-    able = [each for each in situation.replicas if _why_excluded(each) is None]
-    classified = any(each.semi_sync.priority is not None for each in situation.replicas)
-    possible = sorted((each for each in able if _priority(each, classified)), key=lambda each: _order(each, classified))
+    able = [replica for replica in situation.replicas if _why_excluded(replica) is None]
+    classified = any(replica.semi_sync.priority is not None for replica in situation.replicas)
+    possible = sorted(
+        (replica for replica in able if _priority(replica, classified)), key=lambda replica: _order(replica, classified)
+    )
     if not exact:
         wanted = max(0, needed - (situation.primary.semi_sync.clients or 0))
-        return [each for each in possible if not each.semi_sync.replica_enabled][:wanted], []
-    chosen, rest = possible[:needed], [each for each in able if each not in possible[:needed]]
+        return [replica for replica in possible if not replica.semi_sync.replica_enabled][:wanted], []
+    chosen, rest = possible[:needed], [replica for replica in able if replica not in possible[:needed]]
     return (
-        [each for each in chosen if not each.semi_sync.replica_enabled],
-        [each for each in rest if each.semi_sync.replica_enabled],
+        [replica for replica in chosen if not replica.semi_sync.replica_enabled],
+        [replica for replica in rest if replica.semi_sync.replica_enabled],
     )
 
 
@@ -101,8 +103,8 @@ def _why_excluded(replica: Instance) -> tuple[Refusal, str] | None:
 
 def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: Sequence[Instance]) -> FailoverPlan:
     # Enable before disabling: in the other order the primary could wait without any acknowledging replica.
-    steps = [step_on(each, StepKind.SEMI_SYNC, sequences.acknowledge(each, True)) for each in switched_on]
-    steps += [step_on(each, StepKind.SEMI_SYNC, sequences.acknowledge(each, False)) for each in switched_off]
+    steps = [step_on(replica, StepKind.SEMI_SYNC, sequences.acknowledge(replica, True)) for replica in switched_on]
+    steps += [step_on(replica, StepKind.SEMI_SYNC, sequences.acknowledge(replica, False)) for replica in switched_off]
     if switched_on and situation.kind is RecoveryKind.LOCKED_SEMI_SYNC:
         steps.append(step_on(situation.primary, StepKind.SEMI_SYNC, (ReleaseCommits(),)))
     entries = []

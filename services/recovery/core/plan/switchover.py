@@ -57,8 +57,8 @@ def why_no_primary(situation: Situation) -> Obstacle | None:
     cluster = situation.snapshot.clusters.get(situation.cluster_id)
     published = cluster is not None and cluster.epoch > 0 and cluster.primary == situation.failed
     if published:
-        members = [each for each in members if each.key == situation.failed or not _stands_apart(each)]
-    primaries = sorted(each.key for each in members if not each.channels_in_use or _in_pair(each, situation))
+        members = [member for member in members if member.key == situation.failed or not _stands_apart(member)]
+    primaries = sorted(member.key for member in members if not member.channels_in_use or _in_pair(member, situation))
     names = ", ".join(map(str, primaries)) or "none"
     if situation.failed not in primaries:
         return PlanRefusal.PRIMARY_NOT_FOUND, f"{situation.failed} is not a primary; primaries of its cluster: {names}"
@@ -129,7 +129,7 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
     if not replicas:
         return (), (PlanRefusal.NO_REPLICAS, f"{situation.failed} has no replicas")
     if situation.target is not None:
-        named = tuple(each for each in replicas if each.key == situation.target)
+        named = tuple(replica for replica in replicas if replica.key == situation.target)
         reason = f"{situation.target} does not replicate from {situation.failed}"
         return named, None if named else (PlanRefusal.TARGET_NOT_DIRECT_REPLICA, reason)
     if len(replicas) == 1:
@@ -139,10 +139,10 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
         return (), (PlanRefusal.TARGET_NOT_INDICATED, reason)
     if not choice.regular:
         return (), (PlanRefusal.TARGET_NOT_DEDUCIBLE, "no replica can be promoted without losing others")
-    eligible = [each for each in choice.ordered if each.key not in choice.refusals]
+    eligible = [replica for replica in choice.ordered if replica.key not in choice.refusals]
     # The same preferences as in a failover apply.
     wanted = plan_failover(replace(situation, kind=RecoveryKind.DEAD_PRIMARY)).chosen
-    return tuple(sorted(eligible, key=lambda each: each.key != wanted)), None
+    return tuple(sorted(eligible, key=lambda replica: replica.key != wanted)), None
 
 
 def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
@@ -203,9 +203,9 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named
 def _siblings(situation: Situation, choice: Choice, target: Instance) -> dict[str, list[tuple[Instance, str]]]:
     """Return the siblings that can replicate from the target, and those that cannot, with the reason."""
     fates = [
-        (each, why_lost(each, target, choice.field, caught_up=True) or _why_not_there(situation, choice, each))
-        for each in situation.replicas
-        if each is not target
+        (replica, why_lost(replica, target, choice.field, caught_up=True) or _why_not_there(situation, choice, replica))
+        for replica in situation.replicas
+        if replica is not target
     ]
     return {"follow": [fate for fate in fates if not fate[1]], "stay": [fate for fate in fates if fate[1]]}
 
@@ -231,10 +231,10 @@ def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> s
 
 
 def _why_siblings_stay(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
-    stay = [(each, why) for each, why in _siblings(situation, choice, target)["stay"] if each.downtime is None]
+    stay = [(sibling, why) for sibling, why in _siblings(situation, choice, target)["stay"] if sibling.downtime is None]
     if not stay:
         return None
-    reasons = "; ".join(f"{each.key}: {why}" for each, why in stay)
+    reasons = "; ".join(f"{sibling.key}: {why}" for sibling, why in stay)
     reason = f"replicas could not replicate from {target.key} ({reasons}); correct this, or put them in downtime"
     return PlanRefusal.SIBLINGS_NOT_RELOCATED, reason
 
@@ -244,14 +244,14 @@ def _plan(situation: Situation, choice: Choice, target: Instance) -> FailoverPla
     siblings = _siblings(situation, choice, target)
     back = why_not_replicate_from(primary, target, situation.policy, promoted=True)
     returns = situation.start_replication and not back
-    followers = sorted(each.key for each, _ in siblings["follow"])
-    lost = [*(each for each, _ in siblings["stay"]), *([primary] if back else [])]
+    followers = sorted(sibling.key for sibling, _ in siblings["follow"])
+    lost = [*(sibling for sibling, _ in siblings["stay"]), *([primary] if back else [])]
     return situation.plan(
         target.key,
         (),
         NO_LOSS,
         candidates=_listed(choice, target),
-        lost_replicas=tuple(sorted(each.key for each in lost)),
+        lost_replicas=tuple(sorted(sibling.key for sibling in lost)),
         followers=tuple(sorted([*followers, failed] if returns else followers)),
     )
 
@@ -259,11 +259,13 @@ def _plan(situation: Situation, choice: Choice, target: Instance) -> FailoverPla
 def _listed(choice: Choice, target: Instance) -> tuple[PromotionCandidate, ...]:
     reason = "the target of the switchover"
     entries = [
-        replace(each, verdict=CandidateVerdict.ELIGIBLE) if each.verdict is CandidateVerdict.CHOSEN else each
-        for each in choice.candidates
-        if each.instance != target.key
+        replace(candidate, verdict=CandidateVerdict.ELIGIBLE)
+        if candidate.verdict is CandidateVerdict.CHOSEN
+        else candidate
+        for candidate in choice.candidates
+        if candidate.instance != target.key
     ]
-    taken = [each for each in choice.candidates if each.instance == target.key]
+    taken = [candidate for candidate in choice.candidates if candidate.instance == target.key]
     return ranked(
         [*(replace(e, verdict=CandidateVerdict.CHOSEN, refusal=None, reason=reason) for e in taken), *entries]
     )

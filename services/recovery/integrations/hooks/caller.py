@@ -96,7 +96,7 @@ def variables_of(call: HookCall, term: int, own: Mapping[str, str], more: Mappin
         more: Variables that its configuration adds.
     """
     inherited = {name: value for name, value in own.items() if not name.startswith(_OURS)}
-    told = {
+    variables = {
         "PRIMACY_HOOK_POINT": call.hook.point.value,
         "PRIMACY_HOOK": call.hook.name,
         "PRIMACY_IDEMPOTENCY_KEY": call.idempotency_key,
@@ -104,7 +104,7 @@ def variables_of(call: HookCall, term: int, own: Mapping[str, str], more: Mappin
         "PRIMACY_TERM": str(term),
         **{name.upper(): value for name, value in trace_headers(call.facts.recovery).items()},
     }
-    return {**inherited, **more, **environment_of(call.facts), **told}
+    return {**inherited, **more, **environment_of(call.facts), **variables}
 
 
 _KEPT_BYTES: Final = 8192

@@ -52,23 +52,23 @@ def read_hooks(text: str) -> Hooks:
     hooks: list[Hook] = []
     for point in HookPoint:
         names: set[str] = set()
-        for place, each in enumerate(getattr(message, point.value)):
+        for place, hook_message in enumerate(getattr(message, point.value)):
             try:
-                hook = _hook(point, each)
+                hook = _hook(point, hook_message)
                 if hook.name in names:
                     raise _Wrong(("name",), "is the name of another hook of this point")
             except _Wrong as wrong:
                 raise file.error((point.value, place, *wrong.path), str(wrong)) from None
             names.add(hook.name)
             hooks.append(hook)
-    for problem in _wrong_fencers([each for each in hooks if each.point is HookPoint.FENCE]):
+    for problem in _wrong_fencers([hook for hook in hooks if hook.point is HookPoint.FENCE]):
         raise file.error((HookPoint.FENCE.value,), problem)
     return Hooks(tuple(hooks), message.detection_may_veto)
 
 
 def _wrong_fencers(fencers: list[Hook]) -> Iterator[str]:
     """Yield the errors of fencing hooks, which run in order within one step and so have fewer options."""
-    if any(each.background or each.on_failure is not None for each in fencers):
+    if any(hook.background or hook.on_failure is not None for hook in fencers):
         yield "are called once each, and recovery waits for them: background and on_failure are not allowed"
 
 
@@ -112,7 +112,7 @@ def _wrong_arguments(argv: tuple[str, ...]) -> Iterator[tuple[tuple[str | int, .
     if not argv or not argv[0] or _LOOKS_LIKE_ONE.fullmatch(argv[0]):
         yield ("argv",), "does not start with a program"
     for place, argument in enumerate(argv):
-        within = [each for each in PLACEHOLDERS if each in argument and each != argument]
+        within = [placeholder for placeholder in PLACEHOLDERS if placeholder in argument and placeholder != argument]
         if "\0" in argument:
             yield ("argv", place), "contains a null character"
         elif within:

@@ -45,16 +45,16 @@ class AuditedMessages:
         request = audit_pb2.ListAuditRecordsRequest(
             page_size=_PAGE, method=SENT, since_time=time_to_proto(utc_now() - _KNOWN)
         )
-        found: dict[str, datetime] = {}
+        sent_times: dict[str, datetime] = {}
         while True:
             try:
                 answer = await self._log.ListAuditRecords(request, timeout=_CALL_S)
             except grpc.aio.AioRpcError as error:
                 raise DependencyUnavailable("consensus", transport_message(error)) from None
             for record in answer.records:
-                found.setdefault(json.loads(record.arguments)["event"], time_from_proto(record.start_time))
+                sent_times.setdefault(json.loads(record.arguments)["event"], time_from_proto(record.start_time))
             if not answer.next_page_token:
-                return found
+                return sent_times
             request.page_token = answer.next_page_token
 
     def note(self, key: str, notification: Notification) -> None:
@@ -87,11 +87,11 @@ class Alarms:
             answer = await self._analysis.ListFindings(request, timeout=_CALL_S)
         except grpc.aio.AioRpcError as error:
             raise DependencyUnavailable("analysis", transport_message(error)) from None
-        lost = {each.lost_data_center: each for each in answer.findings if each.lost_data_center}
-        counts = {each.name: each for each in answer.lost_data_centers}
+        lost = {finding.lost_data_center: finding for finding in answer.findings if finding.lost_data_center}
+        counts = {center.name: center for center in answer.lost_data_centers}
         return [
             *(_of_center(counts[name], finding) for name, finding in lost.items() if name in counts),
-            *(_of_finding(each) for each in answer.findings if _lasts(each) and not each.lost_data_center),
+            *(_of_finding(finding) for finding in answer.findings if _lasts(finding) and not finding.lost_data_center),
         ]
 
 

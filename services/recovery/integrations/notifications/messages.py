@@ -109,7 +109,7 @@ def parse_targets(lines: Iterable[str]) -> tuple[Target, ...]:
     Raises:
         ValueError: A line is malformed; the text names its number, never its content, which may be secret.
     """
-    found = []
+    targets = []
     for number, line in enumerate(lines, start=1):
         *filters, url = ("",) if line.startswith("#") else line.split() or ("",)
         if not url:
@@ -117,16 +117,16 @@ def parse_targets(lines: Iterable[str]) -> tuple[Target, ...]:
         target = Target(url)
         if "://" not in url:
             raise ValueError(f"line {number}: the last word is not a URL such as slack://…")
-        for each in filters:
-            name, _, value = each.partition("=")
+        for condition in filters:
+            name, _, value = condition.partition("=")
             if name == "severity" and value.upper() in Severity.__members__:
                 target = Target(target.url, Severity[value.upper()], target.clusters)
             elif name == "cluster" and value:
                 target = Target(target.url, target.severity, value)
             else:
                 raise ValueError(f"line {number}: use severity=info|warning|critical or cluster=PATTERN before the URL")
-        found.append(target)
-    return tuple(found)
+        targets.append(target)
+    return tuple(targets)
 
 
 def of_recovery(recovery: Recovery) -> Notification | None:
@@ -185,7 +185,7 @@ def example(now: datetime) -> Notification:
     failed, successor = InstanceKey("db1.example.com", 3306), InstanceKey("db2.example.com", 3306)
     began = now - timedelta(seconds=1)
     promote = Step(1, StepKind.PROMOTE, successor, state=StepState.DONE, start_time=began, elapsed=timedelta(0, 0.4))
-    told = of_recovery(
+    notification = of_recovery(
         Recovery(
             recovery_id="00000000-0000-4000-8000-000000000000",
             kind=RecoveryKind.DEAD_PRIMARY,
@@ -201,9 +201,14 @@ def example(now: datetime) -> Notification:
             end_time=now,
         )
     )
-    assert told is not None
+    assert notification is not None
     test = "This is only a TEST. A message about a real failover looks like this:"
-    return replace(told, severity=Severity.INFO, title=f"TEST of primacy. {told.title}", lines=(test, *told.lines))
+    return replace(
+        notification,
+        severity=Severity.INFO,
+        title=f"TEST of primacy. {notification.title}",
+        lines=(test, *notification.lines),
+    )
 
 
 def current_events(
@@ -215,17 +220,23 @@ def current_events(
 ) -> list[Notification]:
     """Return a message for each event that people must know of at the moment."""
     known = tuple(recoveries)
-    ended = (each for each in known if each.end_time is not None and now - each.end_time <= RECENT)
-    stuck = [each for each in blocked if each.blocker not in _SILENT]
-    held = {str(each.instance) for each in stuck}
-    lasting = (each for each in stuck if each.since_time is not None and now - each.since_time >= BLOCKED_AFTER)
+    ended = (recovery for recovery in known if recovery.end_time is not None and now - recovery.end_time <= RECENT)
+    stuck = [blocked_finding for blocked_finding in blocked if blocked_finding.blocker not in _SILENT]
+    held = {str(blocked_finding.instance) for blocked_finding in stuck}
+    lasting = (
+        blocked_finding
+        for blocked_finding in stuck
+        if blocked_finding.since_time is not None and now - blocked_finding.since_time >= BLOCKED_AFTER
+    )
     covered = _covered(known, now)
     further = (
-        each for each in alarms if each.subject not in held and each.begin_time > covered.get(each.subject, _LONG_AGO)
+        alarm
+        for alarm in alarms
+        if alarm.subject not in held and alarm.begin_time > covered.get(alarm.subject, _LONG_AGO)
     )
     return [
         *filter(None, map(of_recovery, ended)),
-        *(of_blocked(each, findings.get(each.instance)) for each in lasting),
+        *(of_blocked(blocked_finding, findings.get(blocked_finding.instance)) for blocked_finding in lasting),
         *map(of_alarm, further),
     ]
 
@@ -234,10 +245,10 @@ def digest(notifications: Sequence[Notification]) -> Notification:
     """Return one message that stands for several; a single one stays as it is."""
     if len(notifications) == 1:
         return notifications[0]
-    worst_first = sorted(notifications, key=lambda each: -each.severity)
-    titles = tuple(each.title for each in worst_first[:_MOST_TITLES])
+    worst_first = sorted(notifications, key=lambda notification: -notification.severity)
+    titles = tuple(notification.title for notification in worst_first[:_MOST_TITLES])
     further = len(notifications) - len(titles)
-    clusters = {each.cluster for each in notifications}
+    clusters = {notification.cluster for notification in notifications}
     return Notification(
         worst_first[0].severity,
         "several clusters",
@@ -253,9 +264,9 @@ def digest(notifications: Sequence[Notification]) -> Notification:
 def _covered(recoveries: Iterable[Recovery], now: datetime) -> dict[str, datetime]:
     """Return until when alarms about a server follow from a recovery, by server: one that was replaced stays down."""
     until: dict[str, datetime] = {}
-    for each in recoveries:
-        end = (each.end_time or now) + _CONSEQUENCE
-        for server in filter(None, (each.failed, each.successor, *each.lost_replicas)):
+    for recovery in recoveries:
+        end = (recovery.end_time or now) + _CONSEQUENCE
+        for server in filter(None, (recovery.failed, recovery.successor, *recovery.lost_replicas)):
             until[str(server)] = max(end, until.get(str(server), end))
     return until
 
@@ -332,7 +343,7 @@ def _outcome(recovery: Recovery) -> Facts:
         yield "Error", recovery.error.rstrip(".")
     promoted = _promotion_time(recovery)
     if promoted is not None:
-        count = sum(each.kind is StepKind.REPOINT and each.state is StepState.DONE for each in recovery.steps)
+        count = sum(step.kind is StepKind.REPOINT and step.state is StepState.DONE for step in recovery.steps)
         since = f"{recovery.successor} accepts writes since {moment(promoted)}"
         yield "Done", f"{since}; replicas below it: {count}"
     down = recovery.write_block or _time_to_promotion(recovery)
@@ -346,7 +357,7 @@ def _time_to_promotion(recovery: Recovery) -> timedelta | None:
     promoted = _promotion_time(recovery)
     if recovery.start_time is None or promoted is None:
         return None
-    before = sum((each.elapsed for each in recovery.phases if each.phase in ("confirm", "decide")), timedelta())
+    before = sum((timing.elapsed for timing in recovery.phases if timing.phase in ("confirm", "decide")), timedelta())
     return promoted - recovery.start_time + before
 
 

@@ -104,17 +104,17 @@ class Notifier:
 
     def _is_new(self, key: str, begin_time: datetime | None) -> bool:
         """Return whether no message about an event was sent; it counts as sent from now on, as long as it lasts."""
-        now, told = utc_now(), self._told.pop(key, None)
+        now, last_sent = utc_now(), self._told.pop(key, None)
         self._told[key] = now
         if len(self._told) > _MOST_KNOWN:
             del self._told[next(iter(self._told))]
-        return told is None or told < min(begin_time or now, now - _SAME)
+        return last_sent is None or last_sent < min(begin_time or now, now - _SAME)
 
     def _linked(self, notification: Notification) -> Notification:
         if notification.recovery is None:
             return notification
         recovery_id, trace_id = notification.recovery.recovery_id, f"{trace_ids(notification.recovery)[0]:032x}"
-        links = (each.format(recovery_id=recovery_id, trace_id=trace_id) for each in self._links if each)
+        links = (link.format(recovery_id=recovery_id, trace_id=trace_id) for link in self._links if link)
         return replace(notification, lines=(*notification.lines, *links))
 
     async def send_test(self, example: Notification) -> list[tuple[Target, str]]:
@@ -131,14 +131,14 @@ class Notifier:
     async def _serve(self, target: Target, waiting: asyncio.Queue[Waiting]) -> NoReturn:
         """Send the messages for one target in order; if many have gathered, as one."""
         while True:
-            found = [await waiting.get()]
+            queued = [await waiting.get()]
             while not waiting.empty():
-                found.append(waiting.get_nowait())
-            for batch in [found] if len(found) > _MOST_SINGLE else [[each] for each in found]:
+                queued.append(waiting.get_nowait())
+            for batch in [queued] if len(queued) > _MOST_SINGLE else [[item] for item in queued]:
                 await self._deliver(target, batch)
 
     async def _deliver(self, target: Target, batch: Sequence[Waiting]) -> None:
-        notification = digest([each for _, each in batch])
+        notification = digest([notification for _, notification in batch])
         name, title, problem = target.name, notification.title, ""
         log_with(recovery_id="" if notification.recovery is None else notification.recovery.recovery_id)
         for attempt, pause_s in enumerate(_PAUSES_S):
@@ -148,8 +148,8 @@ class Notifier:
                 break
             problem = await self._send(target, notification)
             if not problem:
-                for key, each in batch:
-                    self._sent.note(key, each)
+                for key, sent in batch:
+                    self._sent.note(key, sent)
                 log.info("recovery.notification_sent", extra={"target": name, "title": title})
                 return
         log.error("recovery.notification_failed", extra={"target": name, "title": title, "problem": problem})
@@ -178,15 +178,15 @@ class Notifier:
             try:
                 if not is_known:
                     self._told, is_known = {**self._told, **await self._sent.recent()}, True
-                for each in await events():
-                    self.send(each)
+                for event in await events():
+                    self.send(event)
             except DependencyUnavailable as error:
                 log.debug("recovery.notifications_wait", extra={"problem": str(error)})
 
 
 def _one_line(text: str) -> str:
     """Return a text of a message without line breaks, with which a server could forge lines such as `To do: …`."""
-    return "".join(each if each.isprintable() else " " for each in text)
+    return "".join(character if character.isprintable() else " " for character in text)
 
 
 async def send_now(target: Target, notification: Notification) -> str:

@@ -66,9 +66,11 @@ class ConsulStore:
             _, entries = self._client.kv.get(key, recurse=True)
         except (consul.ConsulException, requests.RequestException, ValueError) as error:
             raise self._unavailable(error) from None
-        found = {each["Key"]: each for each in entries or () if each["Key"] == key or each["Key"].startswith(f"{key}/")}
-        token = found.get(key_of(key, TOKEN))
-        values = {name.removeprefix(key).removeprefix("/"): _text(each["Value"]) for name, each in found.items()}
+        by_key = {
+            entry["Key"]: entry for entry in entries or () if entry["Key"] == key or entry["Key"].startswith(f"{key}/")
+        }
+        token = by_key.get(key_of(key, TOKEN))
+        values = {name.removeprefix(key).removeprefix("/"): _text(entry["Value"]) for name, entry in by_key.items()}
         return StoredEntries(values, 0 if token is None else token["ModifyIndex"])
 
     def _write(self, key: str, write: Write) -> bool:

@@ -120,10 +120,10 @@ class EtcdStore:
         below = f"{key}/".encode()
         following = below[:-1] + bytes([below[-1] + 1])  # The first key without this prefix.
         ranges = ({"key": key.encode()}, {"key": below, "range_end": following})
-        answer = await self._call(_Txn(success=[{"request_range": each} for each in ranges]))
-        found = {each.key: each for response in answer.responses for each in response.response_range.kvs}
-        token = found.get(_key(key, TOKEN))
-        names = {_name(key, each): entry.value.decode(errors="replace") for each, entry in found.items()}
+        answer = await self._call(_Txn(success=[{"request_range": key_range} for key_range in ranges]))
+        by_key = {entry.key: entry for response in answer.responses for entry in response.response_range.kvs}
+        token = by_key.get(_key(key, TOKEN))
+        names = {_name(key, stored_key): entry.value.decode(errors="replace") for stored_key, entry in by_key.items()}
         return StoredEntries(names, 0 if token is None else token.mod_revision)
 
     async def write(self, key: str, write: Write) -> bool:
@@ -167,5 +167,5 @@ def _key(key: str, name: str) -> bytes:
     return key_of(key, name).encode()
 
 
-def _name(key: str, found: bytes) -> str:
-    return found.decode(errors="replace").removeprefix(key).removeprefix("/")
+def _name(key: str, stored_key: bytes) -> str:
+    return stored_key.decode(errors="replace").removeprefix(key).removeprefix("/")

@@ -52,9 +52,9 @@ def wanted_writers(node_state: NodeState, hostgroups: Sequence[WriterHostgroup])
 
     A hostgroup is left alone while its cluster has no published primary, or shares its alias with another one.
     """
-    found: dict[int, WantedWriter] = {}
-    aliases = Counter(each.alias for each in node_state.primaries.values())
-    by_alias = {each.alias: each for each in node_state.primaries.values()}
+    writers: dict[int, WantedWriter] = {}
+    aliases = Counter(primary.alias for primary in node_state.primaries.values())
+    by_alias = {primary.alias: primary for primary in node_state.primaries.values()}
     for hostgroup in hostgroups:
         if aliases[hostgroup.cluster] != 1:
             continue
@@ -62,8 +62,8 @@ def wanted_writers(node_state: NodeState, hostgroups: Sequence[WriterHostgroup])
         record = node_state.open_record(primary.cluster_id)
         recovery = None if record is None else record.recovery
         replaced = recovery is not None and recovery.kind in _REPLACING and recovery.failed == primary.endpoint
-        found[hostgroup.number] = WantedWriter(primary.endpoint, replaced)
-    return found
+        writers[hostgroup.number] = WantedWriter(primary.endpoint, replaced)
+    return writers
 
 
 class ProxysqlServer:
@@ -139,7 +139,7 @@ class ProxysqlPublisher:
         self._interval = interval
         self._version = version
         self._seen: object = None
-        self._changed = {each.name: asyncio.Event() for each in servers}
+        self._changed = {server.name: asyncio.Event() for server in servers}
 
     def notice(self) -> None:
         """Correct the servers now if they may need other writers than before."""
@@ -158,20 +158,20 @@ class ProxysqlPublisher:
                 server.close()
 
     async def _keep(self, server: ProxysqlServer, changed: asyncio.Event) -> NoReturn:
-        told = ""
+        logged_problem = ""
 
         async def correct() -> bool:
-            nonlocal told
+            nonlocal logged_problem
             problem, writers = "", self._writers()
             try:
                 if writers:
                     await server.correct(writers)
             except StoreUnavailable as error:
                 problem = str(error)
-            if problem != told:
+            if problem != logged_problem:
                 event = "recovery.proxysql_inconsistent" if problem else "recovery.proxysql_consistent"
                 log.warning(event, extra={"proxy": server.name, "problem": problem})
-                told = problem
+                logged_problem = problem
             return not problem
 
         await keep_correct(correct, changed, self._interval)

@@ -93,24 +93,27 @@ class StorePublisher:
         Raises:
             StoreUnavailable: The entries could not be read.
         """
-        found, problems = self._wanted()
+        by_alias, problems = self._wanted()
         if cluster_id in problems:
             raise StoreUnavailable(f"nothing was published: {problems[cluster_id]}")
-        own = [each for each in found.values() if each.cluster_id == cluster_id]
+        own = [announcement for announcement in by_alias.values() if announcement.cluster_id == cluster_id]
         for wanted in own:
             outcome = await self._bring_up(wanted)
             if isinstance(outcome, Newer):
                 raise StoreUnavailable(f"nothing was written: {outcome}, which is newer than {wanted.token}")
-        said = [f"{self._prefix}/{each.alias} has {each.endpoint}, epoch {each.epoch}" for each in own]
-        return "; ".join(said)
+        summaries = [
+            f"{self._prefix}/{announcement.alias} has {announcement.endpoint}, epoch {announcement.epoch}"
+            for announcement in own
+        ]
+        return "; ".join(summaries)
 
     async def _round(self) -> bool:
         """Compare all entries once; return whether the store was reachable."""
-        found, problems = self._wanted()
+        by_alias, problems = self._wanted()
         for cluster_id, problem in problems.items():
             self._tell(f"cluster {cluster_id}", problem)
         failures = 0
-        for wanted in found.values():
+        for wanted in by_alias.values():
             try:
                 outcome = await self._bring_up(wanted)
             except StoreUnavailable as error:
@@ -157,7 +160,7 @@ class Stores:
 
     def __init__(self, node_state: NodeState, publishers: Sequence[StorePublisher]) -> None:
         self._node_state = node_state
-        self._publishers = {each.name: each for each in publishers}
+        self._publishers = {publisher.name: publisher for publisher in publishers}
         self._noticed = node_state.publications
 
     @property
@@ -167,7 +170,7 @@ class Stores:
     @property
     def right(self) -> dict[str, bool]:
         """For each store, whether its entries were correct at the last comparison."""
-        return {name: each.right for name, each in self._publishers.items()}
+        return {name: publisher.right for name, publisher in self._publishers.items()}
 
     async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Publish the new primary of a recovery in one store, and read it back; see `ports.SideEffectHandler`."""

@@ -81,7 +81,7 @@ class ZookeeperStore:
             results = self._answer(_transaction(client, path, write).commit_async())
         except (KazooException, KazooTimeoutError) as error:
             raise self._unavailable(error) from None
-        return not any(isinstance(each, Exception) for each in results)
+        return not any(isinstance(result, Exception) for result in results)
 
     def _make(self, client: Any, path: str) -> None:
         """Create a node and its parents; without a token, readers ignore it."""
@@ -94,10 +94,10 @@ class ZookeeperStore:
 
     def _get(self, client: Any, path: str) -> tuple[bytes, Any] | None:
         try:
-            found: tuple[bytes, Any] = self._answer(client.get_async(path))
+            node: tuple[bytes, Any] = self._answer(client.get_async(path))
         except NoNodeError:
             return None
-        return found
+        return node
 
     def _answer(self, result: Any) -> Any:
         return result.get(block=True, timeout=self._timeout_s)
