@@ -23,7 +23,7 @@ from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.grpc_client import open_channel, open_wide_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
 from services.shared.runtime.telemetry import Telemetry
@@ -113,7 +113,7 @@ def main() -> int:
         sys.stderr.write(f"analysis: {error}\n")
         return EXIT_STORE
     try:
-        keep_loop_prompt()
+        tune_for_latency()
         return asyncio.run(serve(settings, store, past))
     finally:
         store.close()

@@ -35,7 +35,7 @@ from services.consensus.transport.grpc_transport import PeerTransport
 from services.consensus.transport.handshake import group_versions
 from services.shared.runtime.clock import boot_id, boottime_ns
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 
 if TYPE_CHECKING:
     from services.consensus.metrics import MemberMetrics
@@ -196,7 +196,7 @@ class Node:
         if self._metrics is not None:
             parts.append(self._metrics.run(self.app, self._holders, self._statistics))
         self._tasks = [run_part(part, self._halt) for part in parts]
-        keep_loop_prompt()
+        tune_for_latency()
 
     async def stop(self) -> None:
         """Transfer leadership, refuse new calls, end streams, write what is queued, and close the store."""

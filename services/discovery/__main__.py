@@ -35,7 +35,7 @@ from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import SteadyClock
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
 from services.shared.runtime.telemetry import Telemetry
@@ -180,7 +180,7 @@ def main() -> int:
     except StoreUnusable as error:
         sys.stderr.write(f"discovery: {error}\n")
         return EXIT_STORE
-    keep_loop_prompt()
+    tune_for_latency()
     try:
         asyncio.run(serve(settings, probing, store, remembered))
     except (UnsafeListener, RuntimeError, OSError) as error:

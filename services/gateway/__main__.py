@@ -22,7 +22,7 @@ from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_client import open_wide_channel
 from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.tracing import Tracing
 from services.shared.runtime.values import EXIT_CONFIG
@@ -93,7 +93,7 @@ async def serve(settings: GatewaySettings) -> int:
 def main() -> int:
     os.nice(_NICENESS)
     settings = start_service(GatewaySettings, "gateway")
-    keep_loop_prompt()
+    tune_for_latency()
     return asyncio.run(serve(settings))
 
 

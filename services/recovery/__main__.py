@@ -80,7 +80,7 @@ from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.forwarding import ForwardInterceptor
 from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.values import EXIT_CONFIG, read_secret
@@ -379,7 +379,7 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"cannot read {error.filename}: {error.strerror}\n")
         return EXIT_CONFIG
-    keep_loop_prompt()
+    tune_for_latency()
     return asyncio.run(serve(settings, inputs))
 
 

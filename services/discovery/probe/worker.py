@@ -40,7 +40,7 @@ from services.discovery.probe.worker_messages import (
 from services.discovery.probe_calls import not_understood
 from services.discovery.settings import DiscoverySettings
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 
 log = logging.getLogger(__name__)
@@ -133,7 +133,7 @@ def main() -> int:
         signal.SIGINT, signal.SIG_IGN
     )  # An interrupt from the keyboard is for discovery, which then ends this process.
     settings = start_service(DiscoverySettings, "discovery")
-    keep_loop_prompt()
+    tune_for_latency()
     asyncio.run(_serve(settings))
     return 0
 

@@ -42,7 +42,7 @@ _SWITCH_INTERVAL_S: Final = 0.0005
 _GC_THRESHOLDS: Final = (50_000, 50, 100)
 
 
-def keep_loop_prompt() -> None:
+def tune_for_latency() -> None:
     """Make full garbage collections rare and short, and thread switches fast; call this when all modules are loaded.
 
     Objects that exist after the start are never freed, and scanning them takes 30 ms of CPU time per collection.
