@@ -21,7 +21,7 @@ _SETTLED_MS: Final = 800
 
 
 def _plan(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> recovery_pb2.PlanResponse:
-    plan = recovery_pb2.FailoverPlan(failed=failed.endpoint, chosen=chosen.endpoint)
+    plan = recovery_pb2.Plan(failed=failed.endpoint, chosen=chosen.endpoint)
     plan.loss.state = recovery_pb2.Loss.STATE_PROVEN_NONE
     plan.loss.proof = "the primary waited for an acknowledgement of each commit, and this replica has them all"
     plan.estimated_time.FromMilliseconds(180)

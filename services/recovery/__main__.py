@@ -20,7 +20,7 @@ from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.core.hooks import NO_HOOKS, Hooks
-from services.recovery.core.model.plan import FailoverPlan
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
@@ -97,7 +97,7 @@ class UnusableFile(ValueError):
     """A configuration file is not valid; the text names the file and the error."""
 
 
-def said(file: Path | None, default: T, read: Callable[[str], T]) -> T:
+def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -> T:
     """Return what a file in the settings says; the default if there is none.
 
     Raises:
@@ -135,7 +135,7 @@ def credentials(settings: RecoverySettings) -> Credentials:
     """Return the sources of replication accounts for servers that have none."""
 
     def account(user: str, file: Path | None) -> ReplicationAccount | None:
-        return ReplicationAccount(user, said(file, "", str)) if user else None
+        return ReplicationAccount(user, read_setting_file(file, "", str)) if user else None
 
     return Credentials(
         settings.replication_credentials_query,
@@ -148,14 +148,16 @@ def store_access(settings: RecoverySettings) -> StoreAccess:
     return StoreAccess(
         settings.key_value_timeout,
         settings.key_value_ca_file,
-        said(settings.consul_token_file, "", str),
-        EtcdAccount(settings.etcd_user, said(settings.etcd_password_file, "", str)),
+        read_setting_file(settings.consul_token_file, "", str),
+        EtcdAccount(settings.etcd_user, read_setting_file(settings.etcd_password_file, "", str)),
     )
 
 
 def proxysql_of(settings: RecoverySettings, node_state: NodeState, leads: Callable[[], bool]) -> ProxysqlPublisher:
     """Return the publisher that updates ProxySQL servers while this node leads."""
-    account = ProxysqlAccount(settings.proxysql_user, lambda: said(settings.proxysql_password_file, "admin", str))
+    account = ProxysqlAccount(
+        settings.proxysql_user, lambda: read_setting_file(settings.proxysql_password_file, "admin", str)
+    )
     return ProxysqlPublisher(
         [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
         lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
@@ -195,12 +197,12 @@ class Inputs:
 
     @classmethod
     def read(cls, settings: RecoverySettings) -> Inputs:
-        """Read the files; raises the same errors as `said`."""
+        """Read the files; raises the same errors as `read_setting_file`."""
         return cls(
             executor_settings(settings),
             store_access(settings),
-            said(settings.hooks_file, NO_HOOKS, read_hooks),
-            said(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
+            read_setting_file(settings.hooks_file, NO_HOOKS, read_hooks),
+            read_setting_file(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
         )
 
 
@@ -259,10 +261,10 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             lambda: holder.live and node_state.leadership.local,
         )
         by_kind: dict[StepKind, SideEffectHandler] = {
-            StepKind.HOOK: caller.carry_out,
-            StepKind.STORE: calls.of_stores(stores.carry_out),
-            StepKind.DOWNTIME: lost.carry_out,
-            StepKind.END_DOWNTIME: lost.carry_out,
+            StepKind.HOOK: caller.execute,
+            StepKind.STORE: calls.of_stores(stores.execute),
+            StepKind.DOWNTIME: lost.execute,
+            StepKind.END_DOWNTIME: lost.execute,
         }
         changed = asyncio.Event()
         session_id = str(uuid.uuid4())
@@ -286,7 +288,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             recoveries = [record.recovery for record in node_state.records.values()]
             return current_events(recoveries, app.known_blocked, await alarms.current(), node_state.findings, utc_now())
 
-        def plan_now(primary: InstanceKey) -> FailoverPlan:
+        def plan_now(primary: InstanceKey) -> Plan:
             situation = app.node.situation(primary)
             return plan(replace(situation, kind=kind_if_dead(situation)))
 

@@ -91,7 +91,7 @@ class RecoveryApp:
         self._is_crowded = False
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
-        self._looked: dict[InstanceKey, Finding] = {}
+        self._handled_findings: dict[InstanceKey, Finding] = {}
         self._judgements = 0
         self.known_blocked: list[BlockedFinding] = []
 
@@ -119,7 +119,7 @@ class RecoveryApp:
 
     async def _consider(self) -> bool:
         """Handle new findings, then check all clusters if this is due; return whether it was."""
-        self._detecting.look()
+        self._detecting.reconcile()
         if self.node.lease.draining and self._recoveries.idle:
             self.node.lease.schedule_release()
         everything = self._pace.is_due
@@ -145,9 +145,9 @@ class RecoveryApp:
         While no slot is free, findings are postponed before anything is computed for them.
         """
         self._judgements = self._state.judgements
-        before, self._looked = self._looked, dict(self._state.findings)
+        before, self._handled_findings = self._handled_findings, dict(self._state.findings)
         postponed, self._blockers.postponed = self._blockers.postponed, set()
-        called = [finding for finding in self._looked.values() if finding.recovery is not None]
+        called = [finding for finding in self._handled_findings.values() if finding.recovery is not None]
         for finding in sorted(called, key=_urgency):
             is_due = everything or finding.instance in postponed or before.get(finding.instance) is not finding
             if not is_due or self._state.findings.get(finding.instance) is not finding:
@@ -185,30 +185,30 @@ class RecoveryApp:
         """Check former primaries, the directory, and blocked findings."""
         if self._state.ready:
             self._former_primary_watcher.update()
-            await self._breathe()
+            await self._yield_to_new_findings()
         if self._state.ready and self.node.may_act:
-            self._formers.look()
-            await self._breathe()
+            self._formers.reconcile()
+            await self._yield_to_new_findings()
         if self._state.ready and self.node.may_act:
             busy = {record.recovery.cluster_id for record in self._state.open_records()}
             for primary in found_primaries(self._state.snapshot, self._state.primaries, busy):
                 self._recoveries.start(primary.cluster_id, partial(self._publish, primary))
-            await self._breathe()
+            await self._yield_to_new_findings()
         if self._state.ready and self._state.leadership.local:
             self._note_unpublished()
         explained = []
         for finding in list(self._state.findings.values()):
             explained.append(self._blockers.explain(finding))
-            await self._breathe()
+            await self._yield_to_new_findings()
         now = utc_now()
         self.known_blocked = self._blockers.dated(explained, now)
         on_any_node = []
         for blocked in self.known_blocked:
             on_any_node.append(self._blockers.on_any_node(blocked))
-            await self._breathe()
+            await self._yield_to_new_findings()
         self.attempts.note_blocked(on_any_node, now)
 
-    async def _breathe(self) -> None:
+    async def _yield_to_new_findings(self) -> None:
         """Let other tasks run between two pieces of a survey; findings that arrived meanwhile are handled first."""
         await self._pace.yield_to_loop()
         if self._judgements != self._state.judgements and self._state.ready and self.node.may_act:

@@ -3,7 +3,7 @@
     offline --failed HOST:PORT [--kind KIND] [--target HOST:PORT] [--any-target] FILE
 
 Prints the plan that the recovery service would make of this topology as one JSON object, a
-`primacy.recovery.v1.FailoverPlan`: `chosen`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
+`primacy.recovery.v1.Plan`: `chosen`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
 protobuf JSON of a `TopologySnapshot`, as `primacy topology --output json` writes it; `-` is standard input. Beside the
 snapshot's own fields it may have `policy`, a `primacy.consensus.v1.Policy`, and those that `primacy analyze`
 reads. Files written by discovery are complete for every reachable instance. In handwritten files, omitted values have
@@ -35,7 +35,7 @@ from typing import Final, TypeVar
 from google.protobuf import json_format
 from primacy.consensus.v1 import registry_pb2
 
-from services.recovery.core.model.plan import FailoverPlan
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
@@ -174,7 +174,7 @@ def _asked(situation: Situation, given: argparse.Namespace) -> Situation:
     return replace(situation, kind=kind, target=given.target, any_target=given.any_target)
 
 
-def _json(planned: FailoverPlan) -> str:
+def _json(planned: Plan) -> str:
     values = json_format.MessageToDict(
         plan_to_proto(planned), preserving_proto_field_name=True, always_print_fields_with_no_presence=True
     )

@@ -161,7 +161,7 @@ class Executor(Protocol):
     def prepare(self, failed: Instance, replicas: Sequence[Instance], token: int) -> None:
         """Start to connect to servers that will be needed soon; changes nothing and returns at once."""
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Run a command, or return its result if it was already run.
 
         Args:

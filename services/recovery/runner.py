@@ -374,7 +374,7 @@ class RecoveryRunner:
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
-        result = await self._objection(step) or await self._node.executor.carry_out(command, guard)
+        result = await self._objection(step) or await self._node.executor.execute(command, guard)
         if isinstance(command, FenceCommand) and command.hooks and result.state is not StepState.DONE:
             call_hook = self._node.side_effects.call
             return await fence_by_hooks(command.hooks, result, guard, call_hook)

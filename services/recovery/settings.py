@@ -136,7 +136,7 @@ class RecoverySettings(MysqlAccess):
     """Number of threads for connections to failed primaries; the others never wait for a hung one."""
 
     @model_validator(mode="after")
-    def _times_make_sense(self) -> Self:
+    def _check_durations(self) -> Self:
         times = (
             "drain_timeout",
             "fence_timeout",

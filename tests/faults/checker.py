@@ -127,7 +127,7 @@ class Checker:
         """Record the loss that primacy announces for the death of the primary."""
         result = await self._sites.command(f"plan {self.first_primary} --output json")
         if result.code == 0:
-            self._announced_limit = self._limit(json_format.Parse(result.out, recovery_pb2.FailoverPlan()).loss)
+            self._announced_limit = self._limit(json_format.Parse(result.out, recovery_pb2.Plan()).loss)
             self.outcome.note(f"announced loss: at most {self._announced_limit}")
 
     async def await_reaction(self, *, failover_required: bool) -> None:

@@ -52,7 +52,7 @@ class MethodTable:
             if handler.unary_unary is not None:
                 self._handlers[f"/{service}/{name}"] = handler
 
-    async def carry_out(self, method: str, request: bytes) -> bytes:
+    async def execute(self, method: str, request: bytes) -> bytes:
         """Call a method with serialised messages; raise `KeyError` if there is none, or its `DomainError`."""
         handler = self._handlers[method]
         response = await handler.unary_unary(handler.request_deserializer(request), _CONTEXT)
@@ -89,7 +89,7 @@ class ForwardHandler:
                 if call.caller:
                     set_caller(Caller.parse(call.caller))
                 return pb.ForwardResponse(
-                    sequence=call.sequence, response=await self._methods.carry_out(call.method, call.request)
+                    sequence=call.sequence, response=await self._methods.execute(call.method, call.request)
                 )
             read_index = await self._read_index(call.timeout.ToNanoseconds() / 1e9)
             return pb.ForwardResponse(sequence=call.sequence, read_index=read_index)

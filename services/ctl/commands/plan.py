@@ -74,9 +74,9 @@ async def plan(
         target=parse_endpoint(target) if target else None,
     )
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
-    failover_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
-    session.show(lambda: plan_lines(failover_plan, held_back), failover_plan)
-    return Exit.OK if failover_plan.HasField("chosen") and not failover_plan.refusal else Exit.REFUSED
+    recovery_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
+    session.show(lambda: plan_lines(recovery_plan, held_back), recovery_plan)
+    return Exit.OK if recovery_plan.HasField("chosen") and not recovery_plan.refusal else Exit.REFUSED
 
 
 async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
@@ -98,7 +98,7 @@ def _plan_offline(snapshot: str, failed: str, kind: str, target: str, output: Ou
     if done.stdout and output is OutputFormat.JSON:
         sys.stdout.write(done.stdout)
     elif done.stdout:
-        Renderer().print(plan_lines(json_format.Parse(done.stdout, recovery_pb2.FailoverPlan())))
+        Renderer().print(plan_lines(json_format.Parse(done.stdout, recovery_pb2.Plan())))
     end_as(done, _EXITS)
 
 

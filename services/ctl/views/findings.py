@@ -409,9 +409,9 @@ def _suppression(suppression: analysis_pb2.Suppression) -> TreeLine:
 def _gate(gate: recovery_pb2.GateState) -> TreeLine:
     """Return a gate: the observed values and, if it is closed, what would open it."""
     if gate.open:
-        return tree_line(line(f"{gate.name}: ", good("open"), dim(f", {gate.said}")))
+        return tree_line(line(f"{gate.name}: ", good("open"), dim(f", {gate.description}")))
     remedy = [line("to open it: ", gate.unblocks)] if gate.unblocks else []
-    return tree_line(line(f"{gate.name}: ", warn("closed"), f", {gate.said}"), remedy)
+    return tree_line(line(f"{gate.name}: ", warn("closed"), f", {gate.description}"), remedy)
 
 
 def _blocker_branches(blocked: Blocked | None, now: datetime) -> TreeLine:

@@ -62,7 +62,7 @@ _LOSSES: Final[Mapping[int, tuple[str, Mood]]] = {
 }
 
 
-def plan_lines(plan: recovery_pb2.FailoverPlan, held_back: str = "") -> list[Line]:
+def plan_lines(plan: recovery_pb2.Plan, held_back: str = "") -> list[Line]:
     """Return a plan: new primary, rejected candidates, statements, possible loss, and what holds it back."""
     return [
         line(_scenario(plan), _outcome(plan), dim("  (nothing was changed)")),
@@ -76,14 +76,14 @@ def plan_lines(plan: recovery_pb2.FailoverPlan, held_back: str = "") -> list[Lin
     ]
 
 
-def _scenario(plan: recovery_pb2.FailoverPlan) -> Line:
+def _scenario(plan: recovery_pb2.Plan) -> Line:
     instance = strong(endpoint_text(plan.failed))
     if plan.kind in DEATHS:
         return line("if ", instance, " were dead: ")
     return line(enum_word(recovery_pb2.RecoveryKind, plan.kind), " of ", instance, ": ")
 
 
-def _outcome(plan: recovery_pb2.FailoverPlan) -> Line:
+def _outcome(plan: recovery_pb2.Plan) -> Line:
     if not plan.HasField("chosen"):
         return line(bad("no recovery is possible" if plan.kind in DEATHS else "not possible"))
     chosen = strong(endpoint_text(plan.chosen))
@@ -92,7 +92,7 @@ def _outcome(plan: recovery_pb2.FailoverPlan) -> Line:
     return line("promote ", chosen) if plan.chosen != plan.failed else line(chosen, " stays the primary")
 
 
-def _estimate(plan: recovery_pb2.FailoverPlan) -> list[Line]:
+def _estimate(plan: recovery_pb2.Plan) -> list[Line]:
     if not plan.HasField("estimated_time"):
         return []
     return [line(strong("time"), " ", f"about {duration_text(plan.estimated_time)} until writes are accepted")]

@@ -116,7 +116,7 @@ def _unfenced(recovery: pb.Recovery) -> list[Line]:
 
 
 def _gate(gate: pb.PassedGate) -> Line:
-    return line(good("+ ") if gate.open else warn("! "), f"{gate.name}: ", dim(gate.said))
+    return line(good("+ ") if gate.open else warn("! "), f"{gate.name}: ", dim(gate.description))
 
 
 def _acknowledged(recovery: pb.Recovery) -> list[Line]:

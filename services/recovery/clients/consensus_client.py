@@ -178,7 +178,7 @@ class ConsensusClient:
         else:
             request.all = True
         call = self.records.AcknowledgeRecoveries(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller())
-        return (await _told(which.recovery_id, call)).count
+        return (await _translating_errors(which.recovery_id, call)).count
 
     async def set_policy(
         self, request_id: str, policy: registry_pb2.Policy, expire_after: timedelta | None
@@ -191,7 +191,7 @@ class ConsensusClient:
             expire_after=duration_to_proto(expire_after),
         )
         call = self.registry.SetPolicy(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller())
-        return (await _told(request_id, call)).policy
+        return (await _translating_errors(request_id, call)).policy
 
     async def acquire(self, session_id: str) -> LeaseState:
         """Acquire the lease for a session.
@@ -289,7 +289,7 @@ def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
             raise JournalRefused(f"{reason or remote.code.name}: {remote.message}")
 
 
-async def _told(subject: str, call: Awaitable[T]) -> T:
+async def _translating_errors(subject: str, call: Awaitable[T]) -> T:
     try:
         return await call
     except grpc.aio.AioRpcError as error:

@@ -49,7 +49,7 @@ class LostDowntimes:
         self._length = length
         self._leads = leads
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Start the downtime of a lost replica, or end that of a new primary; see `ports.SideEffectHandler`."""
         number, instance = command.step.number, command.step.instance
         assert instance is not None

@@ -67,7 +67,7 @@ class LeaseHolder:
         self._clock_ns = clock_ns
         self._changed = changed
         self._able = able
-        self._giving_back: asyncio.Task[None] | None = None
+        self._release_task: asyncio.Task[None] | None = None
         self._leads = asyncio.Event()
         self._state: LeaseState | None = None
         self._checked: LeaseState | None = None  # Written by the thread of `LeaseChecks` only.
@@ -143,7 +143,7 @@ class LeaseHolder:
     def schedule_release(self) -> None:
         """Schedule the release of the lease: leadership is being transferred, and no step is running."""
         if self._state is not None:
-            self._giving_back = asyncio.get_running_loop().create_task(self.release())
+            self._release_task = asyncio.get_running_loop().create_task(self.release())
 
     async def release(self) -> None:
         """Release the lease at the end, so that the next holder need not wait for the session to expire."""

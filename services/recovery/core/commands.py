@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from services.recovery.core.hooks import HookCall
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import Landmark, Recovery
+from services.recovery.core.model.recovery import PromotionPosition, Recovery
 from services.recovery.core.model.step import Step, StepState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -170,13 +170,13 @@ class ApplierResult(StepResult):
     Attributes:
         gtid_set: What the replica has executed; None = not known.
         source_gtid_set: CATCH_UP from a blocked primary: its final executed set; None = it did not respond.
-        landmark: Without GTID: the position of the replica; None: not known, or it was already writable.
+        promotion_position: Without GTID: the position of the replica; None: not known, or it was already writable.
         stuck: It has not applied its relay log, and its applier does not execute.
     """
 
     gtid_set: str | None = None
     source_gtid_set: str | None = None
-    landmark: Landmark | None = None
+    promotion_position: PromotionPosition | None = None
     stuck: bool = False
 
 

@@ -375,15 +375,15 @@ class UnpublishedNotes:
 
     def __init__(self) -> None:
         self._since: datetime | None = None
-        self._told: datetime | None = None
+        self._last_logged: datetime | None = None
 
     def due(self, reasons: Mapping[str, int], now: datetime) -> bool:
         """Return whether these reasons should be logged now; empty = everything is published."""
         if not reasons:
-            self._since = self._told = None
+            self._since = self._last_logged = None
             return False
         self._since = self._since or now
-        if now < self._since + _PATIENCE or (self._told is not None and now < self._told + _AGAIN):
+        if now < self._since + _PATIENCE or (self._last_logged is not None and now < self._last_logged + _AGAIN):
             return False
-        self._told = now
+        self._last_logged = now
         return True

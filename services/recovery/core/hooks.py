@@ -241,8 +241,8 @@ def _keys(keys: tuple[InstanceKey, ...]) -> str:
 
 def _position(facts: HookFacts) -> str | None:
     """Return the position at which the new primary's own writes begin; read only without GTID."""
-    landmark = facts.recovery.landmark
-    return None if landmark is None else f"{landmark.successor.file}:{landmark.successor.position}"
+    position = facts.recovery.promotion_position
+    return None if position is None else f"{position.successor.file}:{position.successor.position}"
 
 
 def _fact(name: str, value: Callable[[HookFacts], object], orchestrator: str = "", *placeholders: str) -> _Fact:

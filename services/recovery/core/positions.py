@@ -130,15 +130,6 @@ def received_position(instance: Instance, source: InstanceKey) -> BinlogPosition
     return channel.read_position or channel.executed_position
 
 
-def has_all_known(replica: Instance, primary: Instance) -> bool:
-    """Return whether a replica received everything that its source had when last read; unknown counts as no."""
-    if by_position(replica, primary.key):
-        position, last = received_position(replica, primary.key), primary.binlog_position
-        return position is not None and last is not None and not last.follows(position)
-    has, had = received(replica, primary.key), executed(primary)
-    return has is not None and had is not None and type(has) is type(had) and not missing(had, has)
-
-
 def applied_all(instance: Instance, source: InstanceKey) -> bool | None:
     """Return whether an instance has applied its relay log from a source; None = unknown."""
     channel = channel_from(instance, source)

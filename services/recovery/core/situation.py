@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.commands import FenceResult, StepResult
-from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, Loss
+from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
 from services.recovery.core.operations import apply_all
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
@@ -255,12 +255,10 @@ class Situation:
         returned = replica.reading.last_check_valid and replica.key in (self.between or ())
         return unreadable(replica, _WAS_DEAD) if returned else replica
 
-    def plan(self, chosen: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> FailoverPlan:
+    def plan(self, chosen: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> Plan:
         """Return a plan for this situation, with numbered steps; `details` are further fields of the plan."""
         details = {"candidates": (), **details}
-        return FailoverPlan(
-            self.cluster_id, self.failed, chosen, steps=numbered(steps), loss=loss, kind=self.kind, **details
-        )
+        return Plan(self.cluster_id, self.failed, chosen, steps=numbered(steps), loss=loss, kind=self.kind, **details)
 
     @property
     def cluster_id(self) -> str:

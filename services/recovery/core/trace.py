@@ -99,7 +99,7 @@ def _before_start(recovery: Recovery, started: datetime) -> Iterable[PastSpan]:
     end = started
     for phase in reversed([timing for timing in recovery.phases if timing.phase in ("confirm", "decide")]):
         begin = end - phase.elapsed
-        gates: dict[str, Value] = {f"primacy.gate.{gate.name}": gate.said for gate in recovery.gates}
+        gates: dict[str, Value] = {f"primacy.gate.{gate.name}": gate.description for gate in recovery.gates}
         facts: dict[str, Value] = {"primacy.finding": recovery.orchestrator_code}
         yield PastSpan(phase.phase, begin, end, {**facts, **(gates if phase.phase == "decide" else {})})
         end = begin

@@ -20,7 +20,7 @@ from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.commands import ApplierCommand, ApplierResult, StepResult
-from services.recovery.core.model.recovery import Landmark
+from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
@@ -205,17 +205,19 @@ def _drain(work: Work[ApplierCommand]) -> StepResult:
     """Wait until a replica without GTID has applied its relay log: then both threads have one position."""
     source, state = work.command.source, work.read()
     if applied_all(state, source):
-        return _at_landmark(work, "its relay log had already been applied", landmark_of(work, state))
+        return _at_promotion_position(
+            work, "its relay log had already been applied", promotion_position_of(work, state)
+        )
     work.send_all(work.command.step.operations)
     watch = ApplierWatch(work)
     state, problem = await_position(work, lambda replica: bool(applied_all(replica, source)), watch, exact=True)
     if problem:
         return watch.failed(f"{problem}; not all changes are applied")
-    return _at_landmark(work, "applied its relay log", landmark_of(work, state))
+    return _at_promotion_position(work, "applied its relay log", promotion_position_of(work, state))
 
 
-def _at_landmark(work: AnyWork, outcome: str, landmark: Landmark | None) -> StepResult:
-    return ApplierResult(work.number, StepState.DONE, outcome, landmark=landmark)
+def _at_promotion_position(work: AnyWork, outcome: str, promotion_position: PromotionPosition | None) -> StepResult:
+    return ApplierResult(work.number, StepState.DONE, outcome, promotion_position=promotion_position)
 
 
 def await_position(
@@ -243,7 +245,7 @@ def await_position(
         next(rest)
 
 
-def landmark_of(work: Work[ApplierCommand], state: Instance) -> Landmark | None:
+def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> PromotionPosition | None:
     """Return the position of a fully applied replica in its source's binary log and in its own.
 
     None if one of them is not known, or if the server is writable: then its log has changes that its source lacks.
@@ -252,7 +254,7 @@ def landmark_of(work: Work[ApplierCommand], state: Instance) -> Landmark | None:
     if channel is None or channel.executed_position is None or state.read_only is not True:
         return None
     own = end_of_log(work.session)
-    return None if own is None else Landmark(channel.executed_position, own)
+    return None if own is None else PromotionPosition(channel.executed_position, own)
 
 
 def catch_up_by_position(work: Work[ApplierCommand]) -> StepResult:
@@ -277,10 +279,10 @@ def catch_up_by_position(work: Work[ApplierCommand]) -> StepResult:
     if not is_exactly_at(work, state, source, place):
         beyond = f"it received changes beyond {at}, where {source} became read-only"
         return work.failed(f"{beyond}: a privileged account may still write there")
-    landmark = landmark_of(work, state)
-    if landmark is None:
+    promotion_position = promotion_position_of(work, state)
+    if promotion_position is None:
         return work.failed("the end of its binary log is not known, or it is writable")
-    return _at_landmark(work, f"has reached {at}, where {source} became read-only", landmark)
+    return _at_promotion_position(work, f"has reached {at}, where {source} became read-only", promotion_position)
 
 
 def _is_there(replica: Instance, source: InstanceKey, place: BinlogPosition, *, blocked: bool) -> bool:

@@ -221,7 +221,7 @@ class MysqlExecutor:
                 slot.drop()  # The step that needs it will get and report the error.
                 slot.silence = error if isinstance(error, ServerTimeout) else None
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Run a command, or return its result if it was already run."""
         loop = asyncio.get_running_loop()
         if isinstance(command, VerifyCommand):
@@ -233,11 +233,11 @@ class MysqlExecutor:
         pool = self._pools.get(command.step.kind) or self._pool_of(command.instance.key)
         limit = TimeLimit(self._longest(command))
         try:
-            return await loop.run_in_executor(pool, self._carry_out, command, guard, limit)
+            return await loop.run_in_executor(pool, self._execute, command, guard, limit)
         finally:
             limit.end()
 
-    def _carry_out(self, command: Command, guard: LeaseGuard, limit: TimeLimit) -> StepResult:
+    def _execute(self, command: Command, guard: LeaseGuard, limit: TimeLimit) -> StepResult:
         """Repeat a step until its result is known, or until the server can no longer be reached."""
         assert command.instance is not None
         kind, number = command.step.kind, command.step.number

@@ -67,7 +67,7 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
         if channel is not None:
             work.send_all(sequences.stop_and_start(state, channel)[1:])
         elif change.needs_position:
-            _repoint_from_landmark(work, stop, change, start)
+            _repoint_from_promotion_position(work, stop, change, start)
         else:
             _repoint_by_gtid(work, state, stop, change, start)
     except StepFailed as failed:
@@ -97,7 +97,7 @@ def _change_receiver(work: AnyWork, channel: str, change: Operation) -> None:
     work.send_all((StopReplica(Threads.IO, channel), change, StartReplica(Threads.IO, channel)))
 
 
-def _repoint_from_landmark(
+def _repoint_from_promotion_position(
     work: Work[ApplierCommand], stop: StopReplica, change: ChangeSource, start: StartReplica
 ) -> None:
     """Let a replica without GTID continue in the new primary's binary log, if it is at the common position.
@@ -105,20 +105,20 @@ def _repoint_from_landmark(
     It is stopped when it has reached this position, or will not reach it. The IO thread stops first: events received at
     that moment would stay unapplied.
     """
-    landmark, source = work.command.recovery.landmark, work.command.source
-    if landmark is None:
+    position, source = work.command.recovery.promotion_position, work.command.source
+    if position is None:
         raise StepFailed(
             "no common position of its binary log and that of the new primary is known", (stop, change, start)
         )
-    others = change.at(landmark.successor), start
+    others = change.at(position.successor), start
     await_position(
-        work, lambda replica: not _receives(replica, source) or has_reached(replica, source, landmark.failed)
+        work, lambda replica: not _receives(replica, source) or has_reached(replica, source, position.failed)
     )
     work.send_all(sequences.stop_receiving(work.instance, source), (stop, *others))
     await_position(work, lambda replica: applied_all(replica, source) is True)
     work.send_all((stop,), others)
-    if not is_exactly_at(work, work.read(), source, landmark.failed):
-        at = f"{landmark.failed.file}:{landmark.failed.position}"
+    if not is_exactly_at(work, work.read(), source, position.failed):
+        at = f"{position.failed.file}:{position.failed.position}"
         raise StepFailed(
             f"it is not at {at} of {source}, the position of the new primary: it would miss or repeat changes"
         )

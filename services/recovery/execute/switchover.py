@@ -384,7 +384,7 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
 
 def _errant_gtids(work: Work[ApplierCommand]) -> str:
     """Return the errant transactions of an old primary; empty if there are none, or if they are not known."""
-    if work.command.recovery.landmark is not None:
+    if work.command.recovery.promotion_position is not None:
         return ""  # Without GTID the end of its binary log shows this: see `_place`.
     state = work.read()
     try:
@@ -400,16 +400,16 @@ def _place(work: Work[ApplierCommand]) -> None:
 
     This is refused if it has written changes since it became read-only: they could not be detected later.
     """
-    landmark, successor = work.command.recovery.landmark, work.command.successor
+    position, successor = work.command.recovery.promotion_position, work.command.successor
     state = read_settings(work.session, work.read())
     channel = channel_from(state, successor)
     begins = channel.read_position if channel is not None else None
-    if landmark is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
+    if position is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
         return
-    planned = (ChangeSource.of(channel, successor, landmark.successor),)
+    planned = (ChangeSource.of(channel, successor, position.successor),)
     end = end_of_log(work.session)
-    if end is None or changes_data(work.session, landmark.failed, end):
-        at = f"{landmark.failed.file}:{landmark.failed.position}"
+    if end is None or changes_data(work.session, position.failed, end):
+        at = f"{position.failed.file}:{position.failed.position}"
         problem = f"its binary log has grown since it became read-only at {at}: compare its data with {successor}"
         raise StepFailed(problem, planned)
     work.send_all(planned)

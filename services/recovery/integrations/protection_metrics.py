@@ -13,7 +13,7 @@ from opentelemetry.metrics import Meter, Observation
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.plan import CandidateVerdict, FailoverPlan, LossState
+from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.integrations.reporter import PREFIX
 from services.recovery.node.state import ClusterCache, NodeState
@@ -53,7 +53,7 @@ class Protection:
     held_back: str = ""
 
     @classmethod
-    def of(cls, plan: FailoverPlan, semi_sync: SemiSync) -> Protection:
+    def of(cls, plan: Plan, semi_sync: SemiSync) -> Protection:
         unknown = plan.chosen is None or plan.loss.state is LossState.UNKNOWN
         return cls(
             sum(candidate.verdict is not CandidateVerdict.REFUSED for candidate in plan.candidates),
@@ -83,7 +83,7 @@ class ProtectionWatch:
     def __init__(
         self,
         node_state: NodeState,
-        plan_of: Callable[[InstanceKey], FailoverPlan],
+        plan_of: Callable[[InstanceKey], Plan],
         held_back: Callable[[PublishedPrimary], str],
         now: Callable[[], datetime],
         meter: Meter,

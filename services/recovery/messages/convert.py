@@ -30,8 +30,8 @@ from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
     ExtraTransactions,
-    FailoverPlan,
     Loss,
+    Plan,
     PromotionCandidate,
 )
 from services.recovery.core.model.recovery import Acknowledgement, InterruptedStep, Record, Recovery, StoredInterruption
@@ -136,10 +136,8 @@ def _map_with_sets(
 _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
 _map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
 _map_with_sets(ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown")
-change_plan_to_proto, change_plan_from_proto = mapping(
-    ChangePlan, pb.TopologyChange, without=("change_id", "state", "error")
-)
-_plan_to_proto = mapping(FailoverPlan, pb.FailoverPlan, names={"followers": ""})[0]
+change_plan_to_proto = mapping(ChangePlan, pb.TopologyChange, without=("change_id", "state", "error"))[0]
+_plan_to_proto = mapping(Plan, pb.Plan, names={"followers": ""})[0]
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
 _recovery_to_proto, _recovery_from_proto = mapping(Recovery, pb.Recovery)
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
@@ -159,7 +157,7 @@ def with_short_texts(candidates: Sequence[PromotionCandidate]) -> tuple[Promotio
     )
 
 
-def plan_to_proto(plan: FailoverPlan) -> pb.FailoverPlan:
+def plan_to_proto(plan: Plan) -> pb.Plan:
     return _plan_to_proto(replace(plan, candidates=with_short_texts(plan.candidates)))
 
 

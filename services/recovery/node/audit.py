@@ -67,22 +67,22 @@ class StopNotes:
         self._write = write
         self._note_stop = note_stop
         self._kept: deque[InterruptedStep] = deque(maxlen=MAX_KEPT)
-        self._told = asyncio.Event()
+        self._has_pending = asyncio.Event()
 
     def __call__(self, stop: InterruptedStep) -> None:
         self._write(stop)
         self._kept.append(stop)
-        self._told.set()
+        self._has_pending.set()
 
     async def run(self) -> NoReturn:
         """Send the entries to consensus, oldest first, until cancelled."""
         while True:
-            await self._told.wait()
-            self._told.clear()
+            await self._has_pending.wait()
+            self._has_pending.clear()
             while self._kept:
-                await self._tell(self._kept[0])
+                await self._record(self._kept[0])
 
-    async def _tell(self, stop: InterruptedStep) -> None:
+    async def _record(self, stop: InterruptedStep) -> None:
         try:
             await self._note_stop(stop)
         except JournalUnavailable:

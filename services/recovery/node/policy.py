@@ -19,7 +19,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.gates.registry_gates import Brake, brake_of, remedy_of
 from services.recovery.core.model.errors import ObserveOnly
-from services.recovery.core.model.plan import FailoverPlan
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
@@ -127,7 +127,7 @@ class Policies:
             return f"automatic recoveries are disabled by {author(switch.written)}"
         return ""
 
-    def refused_in(self, planned: FailoverPlan) -> FailoverPlan:
+    def refused_in(self, planned: Plan) -> Plan:
         """Return a plan that marks the steps whose statements policy forbids."""
         return replace(planned, steps=tuple(self._marked(step, planned.cluster_id) for step in planned.steps))
 

@@ -150,9 +150,7 @@ class NodeState:
             if ends:
                 self.on_end(record)
             if not record.open:
-                self.passed_over.update(
-                    (record.recovery.cluster_id, subject) for subject in _unpublished(record.recovery)
-                )
+                self.passed_over.update((record.recovery.cluster_id, key) for key in _unpublished(record.recovery))
 
     def is_named(self, alias: str, *, other_than: str) -> bool:
         """Return whether another cluster has an alias, by the registry or the directory."""

@@ -11,7 +11,7 @@ from typing import Final
 from services.recovery.core.gates.gates import GATES, blocked_by, first_blocker, gate_states
 from services.recovery.core.gates.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
-from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
+from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation
@@ -47,7 +47,7 @@ class Blockers:
         self._gate_context = gate_context
         self._situation_of = situation_of
         self._since: dict[tuple[InstanceKey, BlockerKind], datetime] = {}
-        self._plans = ClusterCache[FailoverPlan](node_state, _PLAN_LIFETIME)
+        self._plans = ClusterCache[Plan](node_state, _PLAN_LIFETIME)
         self.postponed: set[InstanceKey] = set()
 
     def blocked(self, now: datetime) -> list[BlockedFinding]:
@@ -115,7 +115,7 @@ class Blockers:
         others = [gate for gate in GATES if gate.name != "lease"]
         return first_blocker(finding, self._gate_context(finding), others) or blocked
 
-    def _planned(self, finding: Finding, now: datetime) -> FailoverPlan:
+    def _planned(self, finding: Finding, now: datetime) -> Plan:
         kind = finding.recovery
         assert kind is not None
         return self._plans.get(
@@ -135,7 +135,7 @@ class Blockers:
         return f"planned: {planned.kind.value} to {planned.chosen}, loss {planned.loss.state.value}"
 
 
-def _plan_or_refusal(situation: Situation) -> FailoverPlan:
+def _plan_or_refusal(situation: Situation) -> Plan:
     """Return the plan of a recovery, or a refusal after an error: data of one server must not stop other recoveries."""
     try:
         return plan(situation)

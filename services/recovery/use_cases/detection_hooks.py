@@ -37,7 +37,7 @@ class DetectionHooks:
         self._detections = Detections(PERIOD)
         self._due: asyncio.Queue[Finding] = asyncio.Queue()
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         state, now = self._node.state, utc_now()
         if not self._hooks or not state.ready:
             return

@@ -60,7 +60,7 @@ _PLAN_AGAIN: Final = timedelta(seconds=5)
 
 
 class FormerPrimaries:
-    """Starts recoveries of former and restarted primaries; call `look` after every change while this node may act."""
+    """Starts recoveries of former and restarted primaries; call `reconcile` after each change if this node may act."""
 
     def __init__(
         self, node: RecoveryNode, recoveries: Recoveries, held_back: Callable[[PublishedPrimary], str]
@@ -71,10 +71,10 @@ class FormerPrimaries:
         self._state = node.state
         self._policies = node.policies
         self._recoveries = recoveries
-        self._looked: dict[str, datetime] = {}
+        self._last_check: dict[str, datetime] = {}
         self._planned: dict[InstanceKey, datetime] = {}
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         node_state, topology = self._state, self._policies.topology()
         records = tuple(node_state.records.values())
         returned = returned_primaries(topology, node_state.primaries, node_state.passed_over, records)
@@ -85,23 +85,23 @@ class FormerPrimaries:
             if cluster_id in node_state.primaries and key in topology.instances:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
         for primary, writers in without_writer(topology, node_state.primaries):
-            self._look_at(primary, writers)
+            self._reconcile_cluster(primary, writers)
         left_behind = stranded_replicas(topology, node_state.primaries)
         for primary, instance in (*waiting_formers(topology, node_state.primaries), *left_behind):
             if self._may_rejoin(primary, instance):
                 self._recoveries.start(primary.cluster_id, partial(self._rejoin, primary, instance))
 
-    def _look_at(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
+    def _reconcile_cluster(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Handle a cluster whose primary is not writable, at most once per pause."""
         if self._state.open_record(primary.cluster_id) is not None:
             for instance in writers:
                 if not self._is_left_alone(primary, instance):
                     self._recoveries.note_return(instance)
             return
-        now, last = utc_now(), self._looked.get(primary.cluster_id)
+        now, last = utc_now(), self._last_check.get(primary.cluster_id)
         if last is not None and now < last + _PAUSE:
             return
-        self._looked[primary.cluster_id] = now
+        self._last_check[primary.cluster_id] = now
         if writers:
             self._recoveries.start(primary.cluster_id, partial(self._fence_without_primary, primary, writers))
         elif recovery := self._after_restart(primary):
@@ -246,7 +246,7 @@ class FormerPrimaryWatcher:
         self._tasks = asyncio.TaskGroup()
         self._awake: list[tuple[int, PublishedPrimary, Instance]] = []
         self._standing: dict[tuple[InstanceKey, int], asyncio.Task[None]] = {}
-        self._looked = utc_now()
+        self._last_check = utc_now()
         self._publications = -1
 
     async def __aenter__(self) -> Self:
@@ -262,7 +262,7 @@ class FormerPrimaryWatcher:
 
     def update(self) -> None:
         """Watch all former primaries that are absent now, and stop watching the others."""
-        self._tell()
+        self._report_responding()
         token = self._node.token
         absent = self._absent() if token is not None else []
         wanted = {(instance.key, token or 0): (primary, instance) for primary, instance in absent}
@@ -278,9 +278,9 @@ class FormerPrimaryWatcher:
         """Keep sessions open at primaries, in case one hangs; those that already hang keep theirs."""
         node_state, now = self._state, utc_now()
         changed = node_state.publications != self._publications
-        if not changed and self._looked <= now < self._looked + _ROUND:
+        if not changed and self._last_check <= now < self._last_check + _ROUND:
             return
-        self._publications, self._looked = node_state.publications, now
+        self._publications, self._last_check = node_state.publications, now
         if token is None:
             self._node.executor.keep_sessions((), 0)
             return
@@ -315,11 +315,11 @@ class FormerPrimaryWatcher:
             log.info("recovery.former_primary_answers", extra=facts)
             if answer.read_only is False:
                 self._awake.append((token, primary, answer))
-                self._tell()
+                self._report_responding()
             await asyncio.sleep(_REST_S)
             return
 
-    def _tell(self) -> None:
+    def _report_responding(self) -> None:
         """Report the servers that respond; those not handled because of another recovery are reported again."""
         token = self._node.token
         self._awake = [

@@ -100,7 +100,7 @@ class Recoveries:
         """Start work on a cluster unless some is running there; return whether it was started.
 
         Args:
-            told: Called with the error if the work fails before its first result.
+            reply: Receives the error if the work fails before its first result.
             even_if_resting: Start even during the pause after an error.
         """
         if cluster_id in self._working or (cluster_id in self._resting and not even_if_resting):
@@ -113,21 +113,21 @@ class Recoveries:
             await work()
         except LeaseLost as lost:
             log.warning("recovery.stopped", extra={"cluster": cluster_id, "problem": str(lost)})
-            self._tell(reply, lost)
+            self._fail_reply(reply, lost)
             self._rest(cluster_id, _SHORT_REST_S)
         except (DomainError, JournalRefused, JournalUnavailable) as refused:
             log.warning("recovery.refused", extra={"cluster": cluster_id, "problem": str(refused)})
-            self._tell(reply, refused)
+            self._fail_reply(reply, refused)
             self._rest(cluster_id, _LONG_REST_S if isinstance(refused, JournalRefused) else _SHORT_REST_S)
         except Exception as error:  # An error in one recovery must not end the others.
             log.error("recovery.internal_error", exc_info=error, extra={"cluster": cluster_id})
-            self._tell(reply, error)
+            self._fail_reply(reply, error)
             self._rest(cluster_id, _LONG_REST_S)
         finally:
             del self._working[cluster_id]
             self._changed()
 
-    def _tell(self, reply: asyncio.Future[Any] | None, error: Exception) -> None:
+    def _fail_reply(self, reply: asyncio.Future[Any] | None, error: Exception) -> None:
         if reply is not None and not reply.done():
             reply.set_exception(error)
 

@@ -31,7 +31,7 @@ from services.recovery.core.model.errors import (
     TooLateToCancel,
 )
 from services.recovery.core.model.finding import Finding, GateState
-from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
+from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.planning import kind_if_dead
@@ -93,7 +93,7 @@ class Requests:
         request_id: str,
         requested_by: str,
         expected: Precondition = UNCONDITIONAL,
-    ) -> tuple[Recovery, FailoverPlan | None]:
+    ) -> tuple[Recovery, Plan | None]:
         """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
 
         Args:
@@ -122,7 +122,7 @@ class Requests:
 
     async def plan_on(
         self, cluster: str, kind: RecoveryKind, terms: Terms, expected: Precondition = UNCONDITIONAL
-    ) -> FailoverPlan:
+    ) -> Plan:
         """Return the plan that `start_on` would use; changes nothing."""
         self._require_epoch(cluster, expected.epoch)
         primary, _ = self._primary_of(cluster)
@@ -177,7 +177,7 @@ class Requests:
             )
         return await self._start(rejoin(self._node, primary, server, request_id, requested_by), epoch)
 
-    async def _plan_rejoin(self, situation: Situation, target: InstanceKey | None) -> FailoverPlan:
+    async def _plan_rejoin(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin to the primary in the directory, which is read again with its replicas."""
         listed = self._state.primaries.get(situation.cluster_id)
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
@@ -256,7 +256,7 @@ class Requests:
 
     async def plan(
         self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None
-    ) -> FailoverPlan:
+    ) -> Plan:
         """Plan a recovery of an instance from new readings; changes nothing.
 
         Args:
@@ -277,7 +277,7 @@ class Requests:
     def _known_as(self, endpoint: InstanceKey | None) -> InstanceKey | None:
         return None if endpoint is None else self._state.snapshot.known_as(endpoint)
 
-    def _dry_run(self, situation: Situation, terms: Terms | None = None) -> FailoverPlan:
+    def _dry_run(self, situation: Situation, terms: Terms | None = None) -> Plan:
         side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, terms)
         return self._policies.refused_in(plan(situation, side_effects))
 

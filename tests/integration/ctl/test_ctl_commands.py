@@ -231,7 +231,7 @@ async def test_nothing_wrong_exits_with_0() -> None:
 
 @pytest.mark.parametrize(("chosen", "code"), [(R, 0), (None, 1)])
 async def test_plan_without_a_successor_exits_with_1(chosen: topology_pb2.Endpoint | None, code: int) -> None:
-    plan = recovery_pb2.FailoverPlan(failed=P, chosen=chosen)
+    plan = recovery_pb2.Plan(failed=P, chosen=chosen)
     async with one_node(Plan=recovery_pb2.PlanResponse(plan=plan)) as node:
         done = await ask(node, "plan", "p")
 
@@ -286,9 +286,9 @@ async def test_recover_waits_for_the_end_and_tells_it(state: recovery_pb2.Recove
 
 
 async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan() -> None:
-    plan = recovery_pb2.FailoverPlan(failed=P, chosen=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
+    plan = recovery_pb2.Plan(failed=P, chosen=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
     switchover = recovery_pb2.StartSwitchoverResponse(plan=plan)
-    refused = recovery_pb2.FailoverPlan(failed=P, refusal=recovery_pb2.PLAN_REFUSAL_NO_REPLICAS)
+    refused = recovery_pb2.Plan(failed=P, refusal=recovery_pb2.PLAN_REFUSAL_NO_REPLICAS)
     async with one_node(
         StartSwitchover=switchover, StartFailover=recovery_pb2.StartFailoverResponse(plan=refused)
     ) as node:

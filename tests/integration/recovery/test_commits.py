@@ -55,7 +55,7 @@ async def run_on_primary(world: LabWorld, step: Step, kind: type[Command] = Comm
     primary = known(world, world.fleet.primary)
     # As its own successor it always keeps up, which a block checks first.
     recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
-    return await world.executor.carry_out(kind(step, recovery, primary), FakeLease(7).guard())
+    return await world.executor.execute(kind(step, recovery, primary), FakeLease(7).guard())
 
 
 async def commits_wait(server: LabInstance) -> bool:
@@ -130,7 +130,7 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
             else:
                 p.kill()
                 world.fail()
-            finished = await world.carry_out(recovery, replace(DEFAULT_POLICY, loss_rule=LossRule.LOSSLESS))
+            finished = await world.execute(recovery, replace(DEFAULT_POLICY, loss_rule=LossRule.LOSSLESS))
             assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished.error
             await insert(r1, 2)
         assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"

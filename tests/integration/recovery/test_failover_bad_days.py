@@ -93,7 +93,7 @@ async def replica_refuses_to_change_its_source(node_state: LabWorld, fleet: Flee
 
     node_state.before[StepKind.REPOINT] = revoke
     p.kill()
-    finished = await node_state.carry_out(failover(node_state, token))
+    finished = await node_state.execute(failover(node_state, token))
     await change_account(r2, f"GRANT {rights} ON *.* TO {USER}")
     assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, finished
     assert (finished.successor, finished.lost_replicas) == (key_of(r1), (key_of(r2),))
@@ -114,7 +114,7 @@ async def grant_is_missing_half_way(node_state: LabWorld, fleet: Fleet, token: i
         node_state.executor.release([key_of(r1)])
 
     node_state.before[StepKind.PROMOTE] = revoke
-    finished = await node_state.carry_out(failover(node_state, token))
+    finished = await node_state.execute(failover(node_state, token))
     await change_account(r1, f"GRANT {rights} ON *.* TO {USER}")
     assert finished.state is RecoveryState.FAILED, finished
     assert "could not be promoted: SET GLOBAL read_only = OFF: " in finished.error
@@ -131,7 +131,7 @@ async def primary_lives_and_refuses_our_account(node_state: LabWorld, fleet: Fle
     p = fleet["p"]
     await change_account(p, f"ALTER USER {USER} ACCOUNT LOCK")
     node_state.executor.release([key_of(p)])
-    finished = await node_state.carry_out(failover(node_state, token))
+    finished = await node_state.execute(failover(node_state, token))
     await change_account(p, f"ALTER USER {USER} ACCOUNT UNLOCK")
     assert finished.state is RecoveryState.FAILED, finished
     assert "two servers would be writable" in finished.error
@@ -145,7 +145,7 @@ async def sibling_is_being_backed_up(node_state: LabWorld, fleet: Fleet, token: 
     with r2.connect() as backup, backup.cursor() as cursor:
         cursor.execute("LOCK INSTANCE FOR BACKUP")
         p.kill()
-        finished = await node_state.carry_out(failover(node_state, token))
+        finished = await node_state.execute(failover(node_state, token))
         assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), told(finished)
         assert await is_replicating(r2)
 
@@ -158,7 +158,7 @@ async def candidate_has_errant_transactions(node_state: LabWorld, fleet: Fleet, 
     assert r1.server_uuid in errant
     node_state.know(r1, promotion_rule=PromotionRule.NEUTRAL)
     p.kill()
-    finished = await node_state.carry_out(failover(node_state, token))
+    finished = await node_state.execute(failover(node_state, token))
     assert finished.successor == key_of(r2), finished
     told = {each.instance: each.reason for each in finished.candidates}
     assert "errant" in told[key_of(r1)], told
@@ -180,7 +180,7 @@ async def primary_comes_back_before_the_promotion(node_state: LabWorld, fleet: F
 
     node_state.before[StepKind.PROMOTE] = come_back
     p.kill()
-    finished = await node_state.carry_out(failover(node_state, token))
+    finished = await node_state.execute(failover(node_state, token))
     assert finished.state is RecoveryState.SUCCEEDED, finished
     assert finished.successor == key_of(r1)
     await insert(r1, token)
@@ -310,7 +310,7 @@ async def dozens_of_replicas_are_hostile(node_state: LabWorld, fleet: Fleet, tok
         hostile.turn(more=f"{p.server_uuid}:1-1000000")
         p.kill()
         recovery, began = failover(node_state, token), time.monotonic()
-        finished = await node_state.carry_out(recovery)
+        finished = await node_state.execute(recovery)
         assert time.monotonic() - began < 15
         assert finished.successor == key_of(r1), told(finished)
         assert finished.loss is not None
@@ -361,7 +361,7 @@ async def test_candidate_whose_disk_is_full_gives_way_to_one_that_received_as_mu
                 node_state.know(r1, promotion_rule=PromotionRule.PREFER)
                 p.kill()
                 terms = Terms(catch_up_timeout=timedelta(seconds=2))
-                finished = await node_state.carry_out(failover(node_state, 7, terms))
+                finished = await node_state.execute(failover(node_state, 7, terms))
                 told = finished, finished.error
                 assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), told
                 assert finished.lost_replicas == (key_of(r1),)

@@ -66,7 +66,7 @@ async def test_mysql_failover_keeps_replicas_without_stored_account_and_schedule
         settings = Credentials(account=ReplicationAccount(account.user, BACKSLASHED))
         node_state.executor = executor_for(fleet, PATIENT, settings)
         await node_state.look()
-        rejoined = await node_state.carry_out(await rejoin_of(p, successor))
+        rejoined = await node_state.execute(await rejoin_of(p, successor))
         assert rejoined.state is RecoveryState.SUCCEEDED, told(rejoined)
         assert await is_replicating(p)
     finally:
@@ -85,7 +85,7 @@ async def test_former_primary_of_a_pair_rejoins_with_the_account_of_the_promoted
         assert (await node_state.recover()).successor == key_of(r1)
         await p.start()
         await node_state.look()
-        rejoined = await node_state.carry_out(await rejoin_of(p, r1))
+        rejoined = await node_state.execute(await rejoin_of(p, r1))
         assert rejoined.state is RecoveryState.SUCCEEDED, told(rejoined)
         assert await is_replicating(p)
     finally:

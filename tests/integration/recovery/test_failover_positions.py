@@ -28,7 +28,7 @@ async def test_replicas_without_gtid_follow_from_where_the_successor_stood() -> 
             for replica in (r1, r2):
                 await eventually(lambda each=replica: has(each, 2), within=10)  # type: ignore[misc]
             p.kill()
-            finished = await node_state.carry_out(new_recovery(node_state.fail(), 7))
+            finished = await node_state.execute(new_recovery(node_state.fail(), 7))
             told = finished, finished.error
             assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, told
             successor, sibling = sorted((r1, r2), key=key_of)  # They received as much.

@@ -39,7 +39,7 @@ async def test_next_leader_finishes_a_failover_from_before_and_after_every_step(
                 node_state.know(r1, promotion_rule=PromotionRule.PREFER)
                 await p.execute("SET GLOBAL super_read_only = ON")  # Writable, it would not be replaced.
                 recovery = replace(new_recovery(node_state.fail(), 2 * number), recovery_id=str(uuid.uuid4()))
-                finished = await node_state.carry_out_by_two(recovery, boundary, after=after)
+                finished = await node_state.execute_by_two(recovery, boundary, after=after)
                 where = boundary, after, finished
                 assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), where
                 assert [await is_writable(each) for each in (p, r1, r2)] == [False, True, False], where

@@ -48,7 +48,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             await node_state.look()
 
             # With nobody writing: administrators are refused, and it can follow again.
-            finished = await node_state.carry_out(former(p, r1))
+            finished = await node_state.execute(former(p, r1))
             assert finished.state is RecoveryState.SUCCEEDED, told(finished)
             assert fence_of(finished).startswith("read-only for every account")
             with p.connect() as reader, pytest.raises(pymysql.err.OperationalError, match="READ ONLY"):
@@ -58,7 +58,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             await insert(r1, 1)
             await eventually(lambda: has(p, [1]), within=10)
             await p.execute("STOP SLAVE", "RESET SLAVE ALL")
-            finished = await node_state.carry_out(former(p, r1, RecoveryKind.REJOIN))
+            finished = await node_state.execute(former(p, r1, RecoveryKind.REJOIN))
             assert finished.state is RecoveryState.SUCCEEDED, told(finished)
             await insert(r1, 2)
             await eventually(lambda: has(p, [1, 2]), within=10)
@@ -66,7 +66,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             # It takes writes although it replicates: then it is a replica like any other, also for who restarts that.
             await p.execute("SET GLOBAL read_only = 0")
             await node_state.look()
-            finished = await node_state.carry_out(former(p, r1))
+            finished = await node_state.execute(former(p, r1))
             assert finished.state is RecoveryState.SUCCEEDED, told(finished)
             assert not await is_writable(p)
             await p.execute("STOP SLAVE", "START SLAVE")
@@ -80,7 +80,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             with writers(p) as applications:
                 await eventually(lambda: commits_wait(p), within=10)
                 before = sum(each.count for each in applications)
-                finished = await node_state.carry_out(former(p, r1))
+                finished = await node_state.execute(former(p, r1))
                 assert finished.state is RecoveryState.SUCCEEDED, told(finished)
                 position = await p.variable("gtid_binlog_pos")
             assert sum(each.count for each in applications) == before, "no commit that waited was acknowledged"
@@ -90,7 +90,7 @@ async def test_former_primary_takes_no_writes_of_any_account_once_it_is_fenced()
             await p.execute("SET GLOBAL tx_read_only = 0", "SET GLOBAL rpl_semi_sync_master_enabled = OFF")
             await p.execute("REVOKE SUPER ON *.* FROM primacy@'%'")
             node_state.executor.release([key_of(p)])
-            finished = await node_state.carry_out(former(p, r1))
+            finished = await node_state.execute(former(p, r1))
             assert finished.state is RecoveryState.SUCCEEDED, told(finished)
             assert "'root'@'%' may still write" in fence_of(finished)
         finally:
@@ -112,7 +112,7 @@ async def test_executor_counts_a_read_only_writer_only_until_it_is_fenced() -> N
             await p.execute("INSERT INTO app.writes (id) VALUES (1)")
             assert (await world.executor.read(discovered)).takes_writes
 
-            await world.carry_out(former(p, r1))
+            await world.execute(former(p, r1))
             fenced = await world.executor.read(discovered)
             assert fenced.reading.last_check_valid
             assert not fenced.takes_writes

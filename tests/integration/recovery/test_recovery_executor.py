@@ -107,7 +107,7 @@ async def test_next_leader_drains_a_replica_whose_long_set_the_journal_did_not_k
     known = node_state.snapshot.instances[key_of(r1)]
     recovery = replace(RECOVERY, failed=key_of(p))
     command = ApplierCommand(drain_step(known), recovery, known, target=abbreviated(f"{p.server_uuid}:1-9", 20))
-    drained = await node_state.executor.carry_out(command, FakeLease(7).guard())
+    drained = await node_state.executor.execute(command, FakeLease(7).guard())
     assert drained.state is StepState.DONE, drained
     assert await rows(r1) == [1]
 
@@ -208,13 +208,13 @@ async def test_executor_with_an_older_token_is_thrown_out_and_a_newer_one_is_res
     old = node_state.run(machine, FakeLease(5))
     actions = await old.register(timedelta())
     freeze = next(command for command in actions.commands if command.step.kind is StepKind.FREEZE)
-    await node_state.executor.carry_out(freeze, FakeLease(5).guard())
+    await node_state.executor.execute(freeze, FakeLease(5).guard())
     newer = executor_for(fleet, PATIENT)
-    result = await newer.carry_out(freeze, FakeLease(9).guard())
+    result = await newer.execute(freeze, FakeLease(9).guard())
     assert result.state is StepState.DONE, result
     # The paused one wakes up, reconnects, and sees the newer token at the server even though it believes in its lease.
     with pytest.raises(LeaseLost, match="newer fencing token 9"):
-        await node_state.executor.carry_out(freeze, FakeLease(5).guard())
+        await node_state.executor.execute(freeze, FakeLease(5).guard())
     # Its whole recovery stops there, and what it was about is written down (rule F8).
     with pytest.raises(LeaseLost, match="newer fencing token 9"):
         await old.finish(actions)
@@ -462,13 +462,13 @@ async def test_only_a_primary_that_was_started_read_only_is_made_writable(deploy
     await node_state.look()
     assert await node_state.executor.is_as_started(node_state.snapshot.instances[key_of(p)])
     recovery = new_recovery(key_of(p), 7, RecoveryKind.RESTARTED_PRIMARY)
-    reopened = await node_state.carry_out(recovery)
+    reopened = await node_state.execute(recovery)
     assert reopened.state is RecoveryState.SUCCEEDED, told(reopened)
     await insert(p, 1)
     await p.execute("SET GLOBAL read_only = ON")
     await node_state.look()
     assert not await node_state.executor.is_as_started(node_state.snapshot.instances[key_of(p)])
-    left = await node_state.carry_out(replace(recovery, recovery_id=str(uuid.uuid4())))
+    left = await node_state.execute(replace(recovery, recovery_id=str(uuid.uuid4())))
     assert (left.state, await is_writable(p)) == (RecoveryState.FAILED, False), told(left)
 
 
@@ -482,7 +482,7 @@ async def test_former_primary_that_takes_writes_is_made_read_only(deploy: Deploy
     recovery = new_recovery(key_of(fleet["p"]), 7, RecoveryKind.FORMER_PRIMARY)
     with fleet["p"].connect() as application, application.cursor() as cursor:
         cursor.execute("LOCK TABLES app.writes WRITE")
-        finished = await node_state.carry_out(replace(recovery, successor=key_of(fleet["r1"]), loss=async_told))
+        finished = await node_state.execute(replace(recovery, successor=key_of(fleet["r1"]), loss=async_told))
     assert finished.state is RecoveryState.SUCCEEDED, told(finished)
     assert not await is_writable(fleet["p"])
     assert finished.loss is not None
@@ -550,7 +550,7 @@ async def test_nobody_writes_at_a_hung_primary_once_it_wakes_up_before_anything_
 
     await node_state.look()
     former = replace(new_recovery(known.key, 7, RecoveryKind.FORMER_PRIMARY), recovery_id=str(uuid.uuid4()))
-    fenced = await node_state.carry_out(replace(former, successor=finished.successor))
+    fenced = await node_state.execute(replace(former, successor=finished.successor))
     assert fenced.state is RecoveryState.SUCCEEDED, fenced
     assert not await is_writable(p)
     with p.connect(account=app) as reader, reader.cursor() as cursor:  # Applications may read there again.

@@ -19,7 +19,7 @@ from tests.support.recovery.lab_world import RECOVERY_ID, LabWorld, key_of, new_
 async def recover(node_state: LabWorld, kind: RecoveryKind, failed: LabInstance, token: int, **facts: Any) -> Recovery:
     """Carry out a recovery under a record and its own token."""
     recovery = replace(new_recovery(key_of(failed), token, kind), recovery_id=f"{RECOVERY_ID[:-1]}{token}", **facts)
-    finished = await node_state.carry_out(recovery)
+    finished = await node_state.execute(recovery)
     await node_state.look()
     return finished
 

@@ -97,7 +97,7 @@ async def test_successor_waits_like_the_failed_primary_and_a_lost_replica_is_kep
             )
             node_state.snapshot = await snapshot_of(node_state.executor, (r1, r2))
             r1.kill()
-            last = await node_state.carry_out(
+            last = await node_state.execute(
                 replace(new_recovery(node_state.fail(r1), 8), recovery_id=str(uuid.uuid4()))
             )
             assert (last.state, last.successor) == (RecoveryState.SUCCEEDED, key_of(r2)), told(last)
@@ -205,7 +205,7 @@ async def rejoin(
         loss=Loss(LossState.UNKNOWN, acknowledged=told),
         extra=before,
     )
-    return await node_state.carry_out(recovery, PlanningPolicy(rejoin_extra=extra))
+    return await node_state.execute(recovery, PlanningPolicy(rejoin_extra=extra))
 
 
 async def bound(present: LabInstance) -> AcknowledgedTransactions:

@@ -80,7 +80,7 @@ async def rejoined_by_two(
         successor=key_of(present),
         loss=Loss(LossState.UNKNOWN, acknowledged=await bound(present)),
     )
-    return await node_state.carry_out_by_two(recovery, boundary, after=after, policy=POLICY)
+    return await node_state.execute_by_two(recovery, boundary, after=after, policy=POLICY)
 
 
 async def bound(present: LabInstance) -> AcknowledgedTransactions:

@@ -88,7 +88,7 @@ async def test_repoint_changes_nothing_but_the_source(lab: Lab, topology: str, f
             step = Step(1, StepKind.REPOINT, key_of(replica), source=key_of(fleet["r1"]))
             recovery = replace(RECOVERY, failed=key_of(fleet["p"]))
             command = ApplierCommand(step, recovery, snapshot.instances[key_of(replica)])
-            result = await executor.carry_out(command, FakeLease(7).guard())
+            result = await executor.execute(command, FakeLease(7).guard())
             assert (result.state, result.outcome) == (StepState.DONE, f"replicates from {key_of(fleet['r1'])}"), result
             assert await shown(replica) == before
             assert "3.5" in str(before), "the channel was not configured"

@@ -152,7 +152,7 @@ async def target_lacks_something_while_writes_are_blocked(node_state: LabWorld, 
     more = f"{fleet['p'].server_uuid}:1-1000000"
     known, timeout = node_state.snapshot.instances[r1], timedelta(seconds=60)
     command = ApplierCommand(step, replace(RECOVERY, failed=p), known, target=more, timeout=timeout)
-    result = await node_state.executor.carry_out(command, FakeLease(7).guard())
+    result = await node_state.executor.execute(command, FakeLease(7).guard())
     assert result.state is StepState.FAILED
     assert "not within 0.3 s; still to apply" in result.error
 
@@ -238,7 +238,7 @@ async def test_bad_days_of_a_failover_end_as_it_was_before_or_with_another_succe
 async def fail_over(node_state: LabWorld, token: int) -> Recovery:
     recovery = new_recovery(node_state.fail(), token)
     terms = Terms(catch_up_timeout=timedelta(seconds=1))
-    return await node_state.carry_out(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
+    return await node_state.execute(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
 
 
 async def assert_goes_on(fleet: Fleet) -> None:

@@ -61,7 +61,7 @@ async def hand_over_twice(
         recovery_id=str(uuid.uuid4()),
         terms=Terms(key_of(target)),
     )
-    return await node_state.carry_out_by_two(recovery, boundary, after=after)
+    return await node_state.execute_by_two(recovery, boundary, after=after)
 
 
 async def has(instance: LabInstance, upto: int) -> bool:

@@ -58,7 +58,7 @@ async def test_primary_hands_over_dies_and_rejoins(lab: Lab, flavor: Flavor, ver
     try:
         await insert(p, 1)
         await look(node_state)
-        handed_over = await carry_out(node_state, p, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r1)))
+        handed_over = await execute(node_state, p, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r1)))
         assert handed_over.state is RecoveryState.SUCCEEDED, told(handed_over)
         await insert(r1, 2)
         await eventually(lambda: all_have(fleet, 1, 2), within=10)
@@ -66,7 +66,7 @@ async def test_primary_hands_over_dies_and_rejoins(lab: Lab, flavor: Flavor, ver
         await look(node_state)
         r1.kill()
         node_state.fail(r1)
-        replaced = await carry_out(node_state, r1, RecoveryKind.DEAD_PRIMARY)
+        replaced = await execute(node_state, r1, RecoveryKind.DEAD_PRIMARY)
         assert replaced.state is RecoveryState.SUCCEEDED, told(replaced)
         successor, other = (p, r2) if replaced.successor == key_of(p) else (r2, p)
         assert await is_writable(successor)
@@ -74,7 +74,7 @@ async def test_primary_hands_over_dies_and_rejoins(lab: Lab, flavor: Flavor, ver
 
         await r1.start()
         await look(node_state)
-        rejoined = await carry_out(node_state, r1, RecoveryKind.REJOIN, successor=key_of(successor), started_by="ada")
+        rejoined = await execute(node_state, r1, RecoveryKind.REJOIN, successor=key_of(successor), started_by="ada")
         assert rejoined.state is RecoveryState.SUCCEEDED, (rejoined.error, told(rejoined))
         await insert(successor, 4)
         await eventually(lambda: all_have(fleet, 1, 2, 3, 4), within=10)
@@ -94,20 +94,20 @@ async def test_fleet_is_upgraded_server_by_server(lab: Lab) -> None:
     try:
         await insert(p, 1)
         await look(node_state)
-        upgraded = await carry_out(node_state, p, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r1)))
+        upgraded = await execute(node_state, p, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r1)))
         assert upgraded.state is RecoveryState.SUCCEEDED, told(upgraded)
         await insert(r1, 2)
         await eventually(lambda: all_have(fleet, 1, 2), within=10)
 
         await look(node_state)
-        refused = await carry_out(node_state, r1, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r2)))
+        refused = await execute(node_state, r1, RecoveryKind.SWITCHOVER, terms=Terms(key_of(r2)))
         assert refused.state is RecoveryState.FAILED
         assert f"its version {p.version} is lower than {r2.version}" in refused.error
         await insert(r1, 3)
         await eventually(lambda: all_have(fleet, 1, 2, 3), within=10)
 
         policy = PlanningPolicy(lower_replica_version_allowed=True)
-        upgraded = await carry_out(node_state, r1, RecoveryKind.SWITCHOVER, policy, terms=Terms(key_of(r2)))
+        upgraded = await execute(node_state, r1, RecoveryKind.SWITCHOVER, policy, terms=Terms(key_of(r2)))
         assert upgraded.state is RecoveryState.SUCCEEDED, told(upgraded)
         await insert(r2, 4)
         await eventually(lambda: all_have(fleet, 1, 2, 3, 4), within=10)
@@ -141,7 +141,7 @@ def discovered(server: LabInstance) -> Instance:
     return replace(found.outcome, cluster_id=CLUSTER, data_center=server.data_center)
 
 
-async def carry_out(
+async def execute(
     node_state: LabWorld,
     failed: LabInstance,
     kind: RecoveryKind,
@@ -149,7 +149,7 @@ async def carry_out(
     **facts: object,
 ) -> Recovery:
     recovery = replace(new_recovery(key_of(failed), 7, kind), recovery_id=str(uuid.uuid4()), **facts)  # type: ignore[arg-type]
-    return await node_state.carry_out(recovery, policy)
+    return await node_state.execute(recovery, policy)
 
 
 async def all_have(fleet: Fleet, *numbers: int) -> bool:

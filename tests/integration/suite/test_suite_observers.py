@@ -93,7 +93,7 @@ async def policy_lets_it_act(suite: Suite, fleet: Fleet, leader: SuiteNode) -> N
     await assert_failed_over(suite, fleet, fleet.primary)
     recovery = await ended_recovery(suite, fleet.primary)
     (passed,) = (gate for gate in recovery.gates if gate.name == "observers")
-    assert passed.said.count("differs") == len(suite.nodes) - 1
+    assert passed.description.count("differs") == len(suite.nodes) - 1
 
     # It came out of the cut taking writes, beside its successor.
     await fleet.primary.network.heal()

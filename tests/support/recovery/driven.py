@@ -67,7 +67,7 @@ def drive(
                 fleet.snapshot(),
                 now,
             )
-            pending.append(machine.objection(command.step) or fleet.carry_out(command))
+            pending.append(machine.objection(command.step) or fleet.execute(command))
         following = None
         while following is None:
             now += timedelta(milliseconds=5)

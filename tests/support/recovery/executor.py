@@ -59,7 +59,7 @@ class FakeExecutor:
     def prepare(self, failed: Instance, replicas: Sequence[Instance], token: int) -> None:
         """Do nothing."""
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Do what a command says, if the lease allows it."""
         self.held_until_ns[command.step.number] = guard.older_until_ns
         if command.step.kind is self.hold_before:
@@ -71,7 +71,7 @@ class FakeExecutor:
         if command.step.kind is not StepKind.VERIFY:
             guard.check(0)
         self.commands.append(command.step.kind)
-        return self.fleet.carry_out(command)
+        return self.fleet.execute(command)
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Return nothing."""
@@ -95,7 +95,7 @@ class FakeExecutor:
         planned = lock_out() if writable else None
         if planned is not None:
             step, guard = planned
-            await self.carry_out(Command(step, RECOVERY, instance), guard)
+            await self.execute(Command(step, RECOVERY, instance), guard)
         return found
 
     def running(self, key: InstanceKey) -> str:

@@ -17,7 +17,7 @@ from services.recovery.core.commands import (
     StepResult,
     VerifyCommand,
 )
-from services.recovery.core.model.recovery import Landmark
+from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.positions import received, received_position
@@ -72,7 +72,7 @@ class FakeFleet:
             each.key.host for each in self.servers.values() if each.read_only is False and each.key not in self.dead
         )
 
-    def carry_out(self, command: Command) -> StepResult:
+    def execute(self, command: Command) -> StepResult:
         """Do what a command says and tell what came of it."""
         number, kind = command.step.number, command.step.kind
         key = command.step.instance
@@ -198,8 +198,8 @@ class FakeFleet:
         where = received_position(self.servers[key], command.source)
         by_gtid = where is None or self.servers[key].channels[0].gtid_positioning
         own = self.servers[key].binlog_position
-        landmark = None if by_gtid or where is None or own is None else Landmark(where, own)
-        return ApplierResult(number, StepState.DONE, landmark=landmark)
+        promotion_position = None if by_gtid or where is None or own is None else PromotionPosition(where, own)
+        return ApplierResult(number, StepState.DONE, promotion_position=promotion_position)
 
     def _catch_up(self, command: ApplierCommand, key: InstanceKey) -> StepResult:
         source = command.step.source
@@ -209,11 +209,13 @@ class FakeFleet:
         assert command.target == self.servers[source].executed_gtid_set, "fed before the feeding one had applied all"
         self._thread(key, source=source, io_state=ThreadState.ON, received_gtid_set="")
         self._change(key, executed_gtid_set=self.ahead or command.target)
-        gtid_set, landmark = self.servers[key].executed_gtid_set, None
+        gtid_set, promotion_position = self.servers[key].executed_gtid_set, None
         if not self.servers[key].channels[0].gtid_positioning and not command.keeps_up:
             there, own = self.servers[source].binlog_position, self.servers[key].binlog_position
-            landmark = None if there is None or own is None else Landmark(there, own)
-        return ApplierResult(command.step.number, StepState.DONE, gtid_set=gtid_set, landmark=landmark)
+            promotion_position = None if there is None or own is None else PromotionPosition(there, own)
+        return ApplierResult(
+            command.step.number, StepState.DONE, gtid_set=gtid_set, promotion_position=promotion_position
+        )
 
     def _semi_sync(self, command: Command, key: InstanceKey) -> StepResult:
         number, sent = command.step.number, command.step.statements
@@ -238,15 +240,15 @@ class FakeFleet:
         return PublishResult(command.step.number, StepState.DONE, epoch=2)
 
     def _repoint(self, command: Command, key: InstanceKey) -> StepResult:
-        landmark, successor = command.recovery.landmark, command.successor
+        promotion_position, successor = command.recovery.promotion_position, command.successor
         if key not in self.refuse_repoint and (command.step.source or successor) not in self.refuse_repoint:
-            if landmark is not None and successor not in self.servers[key].sources:
-                assert received_position(self.servers[key], command.source) == landmark.failed
-            if landmark is not None:
-                self._thread(key, read_position=landmark.successor)
+            if promotion_position is not None and successor not in self.servers[key].sources:
+                assert received_position(self.servers[key], command.source) == promotion_position.failed
+            if promotion_position is not None:
+                self._thread(key, read_position=promotion_position.successor)
             if not command.step.operations_of(StartReplica):
                 return StepResult(command.step.number, StepState.DONE)
-            if key == command.source and landmark is not None:
+            if key == command.source and promotion_position is not None:
                 reading = [each for each in self.servers.values() if key in each.sources]
                 assert not reading, "it would write more than its replicas can be pointed past"
         return self._attach(command, key, successor)

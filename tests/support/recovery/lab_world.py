@@ -188,7 +188,7 @@ class LabWorld:
 
     def run(self, machine: RecoveryMachine, lease: FakeLease) -> RecoveryRunner:
         """Return a run of a machine under a lease."""
-        by_kind = dict.fromkeys((StepKind.DOWNTIME, StepKind.END_DOWNTIME), self._lost.carry_out)
+        by_kind = dict.fromkeys((StepKind.DOWNTIME, StepKind.END_DOWNTIME), self._lost.execute)
         node = recovery_node(
             NodeState(),
             lease,
@@ -205,15 +205,15 @@ class LabWorld:
 
     async def recover(self, token: int = 7, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
         """Carry out the recovery of the primary, which does not respond any more."""
-        return await self.carry_out(new_recovery(self.fail(), token, kind))
+        return await self.execute(new_recovery(self.fail(), token, kind))
 
-    async def carry_out(self, recovery: Recovery, policy: PlanningPolicy = DEFAULT_POLICY) -> Recovery:
+    async def execute(self, recovery: Recovery, policy: PlanningPolicy = DEFAULT_POLICY) -> Recovery:
         """Carry out a recovery; return it as it ended."""
         lease = FakeLease(recovery.fencing_token, renewed=self.lease_renewed)
         run = self.run(RecoveryMachine(recovery, policy=policy), lease)
         return (await run.finish(await run.register(timedelta()))).recovery
 
-    async def carry_out_by_two(
+    async def execute_by_two(
         self, recovery: Recovery, boundary: StepKind, *, after: bool, policy: PlanningPolicy = DEFAULT_POLICY
     ) -> Recovery:
         """Let one leader begin a recovery, and the next one go on; return it as that one ended it.
@@ -259,7 +259,7 @@ class LabWorld:
         """Carry out a switchover, from the fleet as it is now."""
         self.snapshot = await snapshot_of(self.executor, tuple(self.fleet))
         recovery = new_recovery(key_of(primary or self.fleet.primary), 7, RecoveryKind.SWITCHOVER)
-        return await self.carry_out(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
+        return await self.execute(replace(recovery, recovery_id=str(uuid.uuid4()), terms=terms))
 
 
 class _AllAllowed(Policies):
@@ -316,12 +316,12 @@ class Meddler:
         self.before = before
         self.after = after
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Let it happen, then do what the command says."""
         happens = self.before.pop(command.step.kind, None)
         if happens is not None:
             await happens()
-        result = await self._executor.carry_out(command, guard)
+        result = await self._executor.execute(command, guard)
         happens = self.after.pop(command.step.kind, None)
         if happens is not None:
             await happens()

@@ -57,7 +57,7 @@ class _Channel:
             try:
                 if self.refusal is not None:
                     raise self.refusal
-                return response_deserializer(await self._methods.carry_out(path, request.SerializeToString()))
+                return response_deserializer(await self._methods.execute(path, request.SerializeToString()))
             except DomainError as error:
                 raise _told(error) from None
 

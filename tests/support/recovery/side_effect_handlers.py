@@ -54,7 +54,7 @@ class FakeCompanion:
         """The calls of hooks that belong to a recovery, in order."""
         return [command.call for command in self.commands if isinstance(command, HookCommand)]
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Do what a command says."""
         subject, number = command.step.subject, command.step.number
         guard.check(0)
@@ -96,7 +96,7 @@ def side_effect_handlers(
     companion: FakeCompanion, *hooks: Hook, stores: Sequence[str] = (), detection_may_veto: bool = False
 ) -> SideEffectHandlers:
     """Return hooks and stores that one fake stands for."""
-    by_kind = {StepKind.HOOK: companion.carry_out, StepKind.STORE: companion.carry_out}
+    by_kind = {StepKind.HOOK: companion.execute, StepKind.STORE: companion.execute}
     return replace(
         NO_SIDE_EFFECT_HANDLERS,
         hooks=Hooks(hooks, detection_may_veto),

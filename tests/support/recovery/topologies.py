@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from services.recovery.core.model.plan import FailoverPlan, PromotionCandidate
+from services.recovery.core.model.plan import Plan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.dry_run import plan
@@ -154,17 +154,17 @@ def names(keys: Sequence[InstanceKey]) -> list[str]:
     return [each.host for each in keys]
 
 
-def planned(*instances: Instance, failed: InstanceKey = P, **facts: Any) -> FailoverPlan:
+def planned(*instances: Instance, failed: InstanceKey = P, **facts: Any) -> Plan:
     """Return what is planned for these instances; keyword arguments are those of a situation."""
     return plan(Situation(snapshot(*instances), failed, NOW, **facts))
 
 
-def entry(made: FailoverPlan, name: str) -> PromotionCandidate:
+def entry(made: Plan, name: str) -> PromotionCandidate:
     """Return how a plan weighed a server."""
     return next(each for each in made.candidates if each.instance == key(name))
 
 
-def hosts(made: FailoverPlan, kind: StepKind) -> list[str]:
+def hosts(made: Plan, kind: StepKind) -> list[str]:
     """Return where a plan has steps of a kind, in order, as `replica>source` if told whom to follow."""
     steps = [step for step in made.steps if step.kind is kind and step.instance is not None]
     return [

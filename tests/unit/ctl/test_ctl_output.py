@@ -32,9 +32,9 @@ def test_unknown_is_absent_and_zero_is_not() -> None:
 
 
 def test_same_value_is_the_same_text_on_one_line() -> None:
-    plan = recovery_pb2.FailoverPlan(cluster_id="a\nb", candidates=[recovery_pb2.PromotionCandidate(rank=1)])
+    plan = recovery_pb2.Plan(cluster_id="a\nb", candidates=[recovery_pb2.PromotionCandidate(rank=1)])
 
-    assert json_line(plan) == json_line(recovery_pb2.FailoverPlan.FromString(plan.SerializeToString()))
+    assert json_line(plan) == json_line(recovery_pb2.Plan.FromString(plan.SerializeToString()))
     assert "\n" not in json_line(plan)
 
 

@@ -87,7 +87,7 @@ CANDIDATES = [
         reason="its binary log is off",
     ),
 ]
-PLAN = recovery_pb2.FailoverPlan(
+PLAN = recovery_pb2.Plan(
     failed=at("p"),
     chosen=at("r1"),
     candidates=CANDIDATES,
@@ -116,8 +116,8 @@ RECOVERY = recovery_pb2.Recovery(
     detect_time=ago(1.1),
     policy=["mode act: the default"],
     gates=[
-        recovery_pb2.PassedGate(name="lease", said="node1 leads", open=True),
-        recovery_pb2.PassedGate(name="switch", said="passed by on request: off", open=False),
+        recovery_pb2.PassedGate(name="lease", description="node1 leads", open=True),
+        recovery_pb2.PassedGate(name="switch", description="passed by on request: off", open=False),
     ],
     acknowledgement=policy_pb2.Acknowledgement(owner="ada", comment="seen", time=ago(0)),
     steps=[
@@ -222,7 +222,7 @@ lost replicas r3:3306"""
 
 
 def test_plan_without_a_successor_says_so() -> None:
-    (head, *_) = plan_lines(recovery_pb2.FailoverPlan(failed=at("p")))
+    (head, *_) = plan_lines(recovery_pb2.Plan(failed=at("p")))
 
     assert plain(head) == "if p:3306 were dead: no recovery is possible  (nothing was changed)"
 
@@ -276,7 +276,7 @@ def test_recoveries_are_one_line_each() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "said"),
+    ("kind", "description"),
     [
         (recovery_pb2.RECOVERY_KIND_SWITCHOVER, "switchover p:3306 -> r:3306"),
         (recovery_pb2.RECOVERY_KIND_REJOIN, "rejoin p:3306 below r:3306"),
@@ -284,10 +284,10 @@ def test_recoveries_are_one_line_each() -> None:
         (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, "replicas of p:3306 moved below r:3306"),
     ],
 )
-def test_kinds_of_recoveries_do_not_look_alike(kind: recovery_pb2.RecoveryKind.ValueType, said: str) -> None:
+def test_kinds_of_recoveries_do_not_look_alike(kind: recovery_pb2.RecoveryKind.ValueType, description: str) -> None:
     recovery = recovery_pb2.Recovery(kind=kind, failed=at("p"), successor=at("r"), cluster_alias="gone:3306")
     shown = text(recoveries_lines([recovery]))
-    assert said in shown
+    assert description in shown
     assert "gone" not in shown, "a cluster that nobody has named is not called by a server that may be dead"
 
 
@@ -621,8 +621,8 @@ def test_an_explanation_shows_what_was_seen_by_whom_every_warning_and_gate_and_w
         until_time=ago(-60),
         by="ada",
         gates=[
-            recovery_pb2.GateState(name="lease", said="node1 leads", open=True),
-            recovery_pb2.GateState(name="downtime", said="it is in downtime", unblocks="its end"),
+            recovery_pb2.GateState(name="lease", description="node1 leads", open=True),
+            recovery_pb2.GateState(name="downtime", description="it is in downtime", unblocks="its end"),
         ],
     )
     elsewhere = recovery_pb2.BlockedFinding(instance=at("r"), blocker=recovery_pb2.BLOCKER_POLICY)

@@ -64,7 +64,7 @@ def finished(fleet: FakeFleet) -> Recovery:
     actions = machine.start(fleet.snapshot(), NOW)
     results = []
     while not actions.close:
-        results += [fleet.carry_out(command) for command in actions.commands]
+        results += [fleet.execute(command) for command in actions.commands]
         following = None
         while following is None:
             following = machine.ended(results.pop(0), fleet.snapshot(), NOW + timedelta(milliseconds=7))

@@ -59,7 +59,7 @@ def test_a_policy_that_acts_without_observers_lets_pass_and_what_was_seen_is_tol
     finding = replace(FINDING, observation=ALONE)
     facts = seen(policy=effective_policy({FLEET: act}, Policy(), CLUSTER))
     assert first_blocker(finding, facts) is None
-    told = {gate.name: gate.said for gate in passed_gates(finding, facts)}
+    told = {gate.name: gate.description for gate in passed_gates(finding, facts)}
     assert told["observers"] == "seen by node1 agrees, node2 differs, node3 silent"
 
 
@@ -70,7 +70,7 @@ def test_every_gate_tells_how_it_stands_and_a_closed_one_what_opens_it() -> None
         ("policy", True),
         ("observers", True),
     ]
-    assert all(state.said for state in states)
+    assert all(state.description for state in states)
 
 
 RUNNING: Final = record(RecoveryState.RUNNING, None)
@@ -289,7 +289,7 @@ def test_brake_is_a_setting_of_the_fleet(values: dict[str, str], brake: Brake) -
 def test_recovery_that_was_asked_for_tells_what_it_passed_by() -> None:
     told = {each.name: each for each in passed_gates(FINDING, seen(registry=OFF))}
     assert (told["switch"].open, told["policy"].open) == (False, True)
-    assert "disabled" in told["switch"].said
+    assert "disabled" in told["switch"].description
 
 
 NOT_FLAPPING = [

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.model.plan import FailoverPlan, PlanRefusal, Refusal
+from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.situation import Situation
@@ -59,7 +59,7 @@ def below(name: str, received: int = 100, **facts: Any) -> Instance:
     return replica(name, received, source=key("g"), **facts)
 
 
-def plan(*instances: Instance) -> FailoverPlan:
+def plan(*instances: Instance) -> Plan:
     return planned(*instances, failed=key("g"), kind=RecoveryKind.DEAD_GROUP_MEMBER)
 
 

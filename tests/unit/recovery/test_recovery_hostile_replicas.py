@@ -128,7 +128,7 @@ async def test_failover_ends_whatever_dozens_of_replicas_do() -> None:
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), limits))
         stack.callback(executor.stop)
         world = LabWorld(Fleet({}, None), executor, snapshot, FakeConsensus())  # type: ignore[arg-type]
-        finished = await world.carry_out(new_recovery(failed, 7))
+        finished = await world.execute(new_recovery(failed, 7))
         assert (finished.successor, sound[0].is_writable) == (servers[0].key, True), finished.error
         assert finished.loss is not None
         assert finished.loss.state is LossState.UNKNOWN, "a silent replica may have received more"

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.model.plan import FailoverPlan, PlanRefusal, Refusal
+from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
@@ -45,7 +45,7 @@ def dead(**facts: Any) -> Instance:
     return live("i", **{"reading": UNREADABLE, **facts})
 
 
-def plan(*instances: Instance) -> FailoverPlan:
+def plan(*instances: Instance) -> Plan:
     return planned(*instances, failed=key("i"), kind=RecoveryKind.DEAD_INTERMEDIATE)
 
 

@@ -11,7 +11,7 @@ import pytest
 from services.recovery.core.commands import Command
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import Landmark, Recovery, Terms
+from services.recovery.core.model.recovery import PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.machine import HOLDS, RecoveryMachine
@@ -416,12 +416,12 @@ def test_long_drain_renews_the_intent_of_the_promotion() -> None:
     fleet = fleet_of_three()
     machine = RecoveryMachine(recovery())
     actions = machine.start(fleet.snapshot(), NOW)
-    results = [fleet.carry_out(command) for command in actions.commands]
+    results = [fleet.execute(command) for command in actions.commands]
     answers = [machine.ended(result, fleet.snapshot(), NOW) for result in results]
     drain = answers[-1]
     assert drain is not None
     late = NOW + HOLDS[StepKind.PROMOTE] * 0.6
-    promote = machine.ended(fleet.carry_out(drain.commands[0]), fleet.snapshot(), late)
+    promote = machine.ended(fleet.execute(drain.commands[0]), fleet.snapshot(), late)
     assert promote is not None
     renewed = [step for step in promote.record if step.kind is StepKind.PROMOTE]
     assert [step.start_time for step in renewed] == [late]
@@ -471,7 +471,7 @@ def test_primary_that_cannot_be_fenced_when_it_comes_back_is_tried_again_a_secon
     tries = []
     for tenths in (0, 1, 2, 11, 12, 30):
         if fence is not None:
-            assert machine.ended(fleet.carry_out(fence), fleet.snapshot(), NOW) is None, "the freeze goes on"
+            assert machine.ended(fleet.execute(fence), fleet.snapshot(), NOW) is None, "the freeze goes on"
         actions = machine.returned(fleet.snapshot(), NOW + timedelta(milliseconds=100 * tenths))
         fence = actions.commands[0] if actions is not None else None
         tries += [tenths] if fence is not None else []
@@ -499,7 +499,7 @@ def test_other_former_primary_that_takes_writes_is_fenced_beside_the_steps(sourc
     (command,) = actions.commands
     assert (command.step.instance, command.step.undo) == (former.key, ())
     assert machine.returned(fleet.snapshot(), NOW, former) is None, "it is being done"
-    assert machine.ended(fleet.carry_out(command), fleet.snapshot(), NOW) is None, "nothing waits for it"
+    assert machine.ended(fleet.execute(command), fleet.snapshot(), NOW) is None, "nothing waits for it"
 
 
 @pytest.mark.parametrize("commands", [1000, *range(1, 9)])
@@ -523,5 +523,5 @@ def test_without_gtid_replicas_go_on_where_the_successor_stood(commands: int) ->
         machine = RecoveryMachine(kept)
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     assert journal.recovery.state is RecoveryState.SUCCEEDED
-    assert (fleet.writable(), journal.recovery.landmark) == (["a"], Landmark(there, own))
+    assert (fleet.writable(), journal.recovery.promotion_position) == (["a"], PromotionPosition(there, own))
     assert fleet.servers[key("b")].channels[0].read_position == own

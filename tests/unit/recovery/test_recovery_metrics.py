@@ -35,10 +35,10 @@ async def test_calls_of_hooks_and_stores_are_counted_by_outcome() -> None:
         assert (await counted(called(name))).succeeded is (name == "good")
     companion = FakeCompanion()
     companion.failing[STORE] = 1
-    carry_out = calls.of_stores(companion.carry_out)
+    execute = calls.of_stores(companion.execute)
     command = Command(Step(1, StepKind.STORE, subject=STORE), RECOVERY)
     until = boottime_ns() + 10**10
-    states = [(await carry_out(replace(command), FakeLease(7).guard().for_step(until))).state for _ in range(2)]
+    states = [(await execute(replace(command), FakeLease(7).guard().for_step(until))).state for _ in range(2)]
     assert states == [StepState.FAILED, StepState.DONE]
     text = metrics.text().decode()
     assert 'primacy_recovery_hook_seconds_count{hook="pre_failover/good",outcome="succeeded"} 2.0' in text

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.model.plan import CandidateVerdict, FailoverPlan, LossState, PlanRefusal
+from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.plan.planning import kind_if_dead
@@ -37,7 +37,7 @@ from tests.support.recovery.topologies import (
 )
 
 
-def first(made: FailoverPlan, kind: StepKind) -> Step:
+def first(made: Plan, kind: StepKind) -> Step:
     return next(step for step in made.steps if step.kind is kind)
 
 
@@ -50,7 +50,7 @@ def pair(other_facts: dict[str, Any] | None = None) -> tuple[Instance, Instance]
     return primary(channels=back, co_primary=True), other
 
 
-def co(*instances: Instance, **facts: Any) -> FailoverPlan:
+def co(*instances: Instance, **facts: Any) -> Plan:
     return planned(*instances, kind=RecoveryKind.DEAD_CO_PRIMARY, **facts)
 
 
@@ -137,7 +137,7 @@ def acker(name: str, enabled: bool | None, priority: int | None = None, **facts:
     return replica(name, io_state=ThreadState.ON, semi_sync=semi_sync, **facts)
 
 
-def switched(made: FailoverPlan) -> list[str]:
+def switched(made: Plan) -> list[str]:
     return [
         f"{step.instance.host} {'on' if 'ON' in next(s for s in step.statements if 'replica_' in s) else 'off'}"
         for step in made.steps
@@ -266,7 +266,7 @@ def healthy(name: str, received: int = 100, **facts: Any) -> Instance:
     return replica(name, received, **{"io_state": ThreadState.ON, "lag": timedelta(), **facts})
 
 
-def switchover(*instances: Instance, **facts: Any) -> FailoverPlan:
+def switchover(*instances: Instance, **facts: Any) -> Plan:
     live = facts.pop("primary", primary(reading=READ))
     return planned(live, *instances, kind=RecoveryKind.SWITCHOVER, **facts)
 

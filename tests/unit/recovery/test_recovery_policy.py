@@ -177,7 +177,7 @@ async def test_downtime_of_the_cluster_is_a_blocker_until_it_ends() -> None:
         await quiet(node)
         (blocked,) = node.app.blocked("")
         assert blocked.blocker is BlockerKind.DOWNTIME
-        closed = [(gate.name, gate.said) for gate in blocked_to_proto(blocked).gates if not gate.open]
+        closed = [(gate.name, gate.description) for gate in blocked_to_proto(blocked).gates if not gate.open]
         assert closed == [("downtime", blocked.reason)], "every gate is told with how it stands"
         await eventually(lambda: bool(node.consensus.records), within=5)
 

@@ -29,7 +29,7 @@ async def test_copies_that_take_hours_keep_no_other_server_waiting() -> None:
     slot = executor._slot(P)
     slot.lock.acquire()  # As if the copy were being made.
     command = Command(Step(1, StepKind.CLONE, P, source=InstanceKey("a", 3306)), RECOVERY, primary())
-    copy = asyncio.create_task(executor.carry_out(command, FakeLease(7).guard()))
+    copy = asyncio.create_task(executor.execute(command, FakeLease(7).guard()))
     try:
         await asyncio.sleep(0)
         nobody = primary(key=InstanceKey("127.0.0.1", 1))
@@ -68,13 +68,13 @@ async def test_hung_primary_is_waited_for_once_and_not_again_by_its_fence() -> N
         executor.prepare(failed, (), 7)
         command = FenceCommand(Step(1, StepKind.FENCE, failed.key), RECOVERY, failed, urgent=True)
         for attempts in (1, 1):  # The first one was made ahead; a later fence makes its own.
-            result = await executor.carry_out(command, FakeLease(7).guard())
+            result = await executor.execute(command, FakeLease(7).guard())
             assert (result.state, result.dead) == (StepState.FAILED, True)
             assert "not reached" in result.error
             assert len(list(connections(hung))) == attempts
         executor.prepare(failed, (), 7)
         beside = replace(command, urgent=False)  # It woke up a moment ago, and may be busy.
-        await executor.carry_out(beside, FakeLease(7).guard())
+        await executor.execute(beside, FakeLease(7).guard())
         assert len(list(connections(hung))) == 2
     executor.stop()
 

@@ -13,7 +13,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.discovery.metrics import make_gauges
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.plan import FailoverPlan, Loss, LossState
+from services.recovery.core.model.plan import Loss, LossState, Plan
 from services.recovery.integrations.protection_metrics import PERIOD_S, Protection, ProtectionWatch, pause_s
 from services.recovery.node.state import NodeState
 from services.shared.runtime.telemetry import Metrics
@@ -23,9 +23,9 @@ from tests.support.recovery.large_fleet import LargeFleet
 from tests.support.recovery.topologies import NOW
 
 
-def planned(primary: InstanceKey) -> FailoverPlan:
+def planned(primary: InstanceKey) -> Plan:
     loss = Loss(LossState.PROVEN_NONE)
-    return FailoverPlan("", primary, primary, (), (), loss, estimated_time=timedelta(seconds=0.4))
+    return Plan("", primary, primary, (), (), loss, estimated_time=timedelta(seconds=0.4))
 
 
 def held_back(primary: PublishedPrimary) -> str:
@@ -84,7 +84,7 @@ def test_cluster_is_planned_again_only_after_a_change() -> None:
     plans: list[InstanceKey] = []
     gates, now = [""], [NOW]
 
-    def plan_of(primary: InstanceKey) -> FailoverPlan:
+    def plan_of(primary: InstanceKey) -> Plan:
         plans.append(primary)
         return planned(primary)
 

@@ -59,7 +59,7 @@ async def test_promotion_fails_in_a_known_state(
         chosen, failed = replace(replica("a"), key=server.key, version="8.4.2"), primary()
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", "")))
         command = Command(promote_step(chosen, failed), RECOVERY, chosen)
-        result = await executor.carry_out(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
+        result = await executor.execute(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
         executor.stop()
     told = isinstance(result, PromoteResult) and result.unpromoted
     assert (result.state, told) == (StepState.FAILED, unpromoted), result.error
@@ -84,7 +84,7 @@ async def test_server_that_hangs_is_unpromoted_only_before_writes_are_enabled(
         connection = ConnectionSettings("user", "", connect_timeout=short, read_timeout=short)
         executor = MysqlExecutor(ExecutorSettings(connection, StepLimits(statement=short, semi_sync=short)))
         step = step_on(chosen, StepKind.PROMOTE, (SetSemiSync(source=True), SetReadOnly(False)))
-        result = await executor.carry_out(Command(step, RECOVERY, chosen), FakeLease(7).guard())
+        result = await executor.execute(Command(step, RECOVERY, chosen), FakeLease(7).guard())
         executor.stop()
         test_ended.set()
     assert result.state is (StepState.FAILED if unpromoted else StepState.UNKNOWN), result.error

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.model.plan import ExtraTransactions, FailoverPlan, PlanRefusal
+from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.operations import MAX_INJECTED
 from services.recovery.core.policy import PlanningPolicy
@@ -41,12 +41,12 @@ def plan(
     extra: RejoinExtra = RejoinExtra.QUARANTINE,
     known: ExtraTransactions | None = None,
     target: InstanceKey | None = N,
-) -> FailoverPlan:
+) -> Plan:
     policy = PlanningPolicy(rejoin_extra=extra)
     return planned(*instances, kind=RecoveryKind.REJOIN, target=target, policy=policy, extra=known)
 
 
-def steps(made: FailoverPlan) -> list[str]:
+def steps(made: Plan) -> list[str]:
     return [f"{step.kind.value} {step.instance.host if step.instance else ''}" for step in made.steps]
 
 
@@ -115,7 +115,7 @@ def test_too_many_are_not_injected() -> None:
     assert made.refusal is PlanRefusal.NOT_SUPPORTED
 
 
-def clone(*instances: Instance) -> FailoverPlan:
+def clone(*instances: Instance) -> Plan:
     return plan(*instances, extra=RejoinExtra.CLONE, known=NEVER)
 
 

@@ -119,10 +119,10 @@ def test_refused_plan_ends_the_recovery_and_says_why() -> None:
 class Forgetful(FakeFleet):
     """Nobody can ever say what became of re-pointing `s`."""
 
-    def carry_out(self, command: Command) -> StepResult:
+    def execute(self, command: Command) -> StepResult:
         if (command.step.kind, command.step.instance) == (StepKind.REPOINT, key("s")):
             return StepResult(command.step.number, StepState.UNKNOWN, error="the connection ended")
-        return super().carry_out(command)
+        return super().execute(command)
 
 
 def test_replica_of_which_nobody_ever_knows_is_not_tried_for_ever() -> None:

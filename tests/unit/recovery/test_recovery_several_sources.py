@@ -145,6 +145,6 @@ async def test_repoint_leaves_the_applier_of_another_source_alone() -> None:
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), StepLimits(connect_wait=timedelta())))
         recovery = replace(RECOVERY, successor=key("a"))
         command = ApplierCommand(repoint_step(known, P, key("a"), key("a")), recovery, known)
-        await executor.carry_out(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
+        await executor.execute(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
         executor.stop()
     assert [each for each in server.statements if each.startswith("KILL")] == ["KILL 11"]

@@ -61,13 +61,13 @@ async def test_replica_that_does_not_stop_receiving_is_left_out(delay_s: float, 
         (step,) = freeze_steps([slow], P)
         guard = FakeLease(7, renewed=timedelta(hours=1)).guard()
         began = time.monotonic()
-        result = await executor.carry_out(FreezeCommand(step, RECOVERY, slow), guard)
+        result = await executor.execute(FreezeCommand(step, RECOVERY, slow), guard)
         assert time.monotonic() - began < 2
         assert (result.state is StepState.DONE, result.reading) == (False, None)
         assert problem in result.error
         if delay_s:
             promote = Command(promote_step(slow, primary()), RECOVERY, slow)
-            result = await executor.carry_out(promote, guard)
+            result = await executor.execute(promote, guard)
             assert (result.state, result.dead) == (StepState.FAILED, True), "another one can be chosen"
         executor.stop()
 
@@ -87,6 +87,6 @@ async def test_io_thread_that_somebody_starts_at_the_same_moment_is_stopped_agai
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", "")))
         (step,) = freeze_steps([started], P)
         guard = FakeLease(7, renewed=timedelta(hours=1)).guard()
-        result = await executor.carry_out(FreezeCommand(step, RECOVERY, started), guard)
+        result = await executor.execute(FreezeCommand(step, RECOVERY, started), guard)
         assert (result.state, stops) == (StepState.DONE, 2)
         executor.stop()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from services.recovery.core.model.plan import FailoverPlan, LossState, PlanRefusal
+from services.recovery.core.model.plan import LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.failover import plan_failover
 from services.recovery.core.situation import Situation
@@ -36,7 +36,7 @@ def below(name: str, received: int = 100, *, source: str = "a", **facts: Any) ->
     return replica(name, received, source=key(source), **facts)
 
 
-def forced(*replicas: Instance, failed: Instance | None = None, **facts: Any) -> FailoverPlan:
+def forced(*replicas: Instance, failed: Instance | None = None, **facts: Any) -> Plan:
     return planned(failed or primary(), *replicas, kind=RecoveryKind.FORCED_FAILOVER, **facts)
 
 

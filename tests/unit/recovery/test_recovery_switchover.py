@@ -11,7 +11,7 @@ import pytest
 
 from services.recovery.core.commands import ApplierCommand, Command
 from services.recovery.core.model.errors import TooLateToCancel
-from services.recovery.core.model.recovery import Landmark, Recovery, Terms
+from services.recovery.core.model.recovery import PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.machine import RecoveryMachine
@@ -402,7 +402,7 @@ def test_without_gtid_everybody_goes_on_where_the_new_primary_stood(starts: bool
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
     finished = journal.recovery
     assert finished.state is RecoveryState.SUCCEEDED, finished.error
-    assert (fleet.writable(), finished.landmark) == (["a"], Landmark(THERE, OWN))
+    assert (fleet.writable(), finished.promotion_position) == (["a"], PromotionPosition(THERE, OWN))
     for each in (P, key("b")):
         (channel,) = fleet.servers[each].channels
         assert (channel.source, channel.read_position) == (key("a"), OWN), each

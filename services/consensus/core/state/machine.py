@@ -244,7 +244,7 @@ class Machine:
             case RaiseGroupVersion() | BeginReplacement() | CancelReplacement():
                 return self._write_group(index, command)
             case _:
-                return self._requests.carry_out(index, now_ms, command, lambda: self._effect(index, now_ms, command))
+                return self._requests.execute(index, now_ms, command, lambda: self._effect(index, now_ms, command))
 
     def _effect(self, index: int, now_ms: int, command: DeduplicatedCommand) -> tuple[tuple[Change, ...], StoredAnswer]:
         match command:

@@ -101,7 +101,7 @@ class RequestTable:
     def rows(self) -> dict[str, Sequence[Row]]:
         return {REQUESTS: RowsOf(tuple(self._records.values()), lambda record: record.to_row())}
 
-    def carry_out(
+    def execute(
         self, index: int, now_ms: int, command: DeduplicatedCommand, effect: Effect
     ) -> tuple[tuple[Change, ...], StoredAnswer]:
         """Execute a command, or return the stored response if it was executed before."""

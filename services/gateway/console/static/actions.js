@@ -146,7 +146,7 @@ function progress(action) {
   ];
 }
 
-function fromFailoverPlan({ plan }) {
+function fromRecoveryPlan({ plan }) {
   const { refusal: code, refusalReason, chosen, loss, estimatedTime, steps, lostReplicas } = plan;
   return {
     refusal: code,
@@ -175,7 +175,7 @@ const recovery = (method, title, verb, request, more = {}) =>
     verb,
     isRecorded: true,
     cluster: request.cluster,
-    plan: async (expected) => fromFailoverPlan(await call(method, { ...request, ...expected, validate_only: true })),
+    plan: async (expected) => fromRecoveryPlan(await call(method, { ...request, ...expected, validate_only: true })),
     run: (given, _, { chosen }) => call(method, { ...request, ...given, expected_target: chosen, requested_by: operator() }),
     ...more,
   });
@@ -198,7 +198,7 @@ export const rejoin = (name) =>
     verb: 'Rejoin',
     cluster: clusterOf(name),
     isRecorded: true,
-    plan: async () => fromFailoverPlan(await call('RecoveryService/Plan', { failed: parsed(name), kind: 'RECOVERY_KIND_REJOIN' })),
+    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { failed: parsed(name), kind: 'RECOVERY_KIND_REJOIN' })),
     run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: parsed(name), requested_by: operator() }),
   });
 

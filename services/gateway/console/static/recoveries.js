@@ -162,7 +162,7 @@ export function recoveryView(id) {
     candidates(recovery.candidates ?? []),
     h('h2', null, 'Step by step'),
     stepList(recovery.steps ?? []),
-    recovery.gates?.length > 0 && h('details', null, h('summary', null, 'Conditions at the start'), h('ul', { class: 'candidates' }, recovery.gates.map((gate) => h('li', { key: gate.name }, mark(gate.open ? 'good' : 'warning', gate.open ? 'met' : 'overridden'), h('b', null, asWords(gate.name)), ' ', gate.said)))),
+    recovery.gates?.length > 0 && h('details', null, h('summary', null, 'Conditions at the start'), h('ul', { class: 'candidates' }, recovery.gates.map((gate) => h('li', { key: gate.name }, mark(gate.open ? 'good' : 'warning', gate.open ? 'met' : 'overridden'), h('b', null, asWords(gate.name)), ' ', gate.description)))),
     recovery.policy?.length > 0 && h('details', null, h('summary', null, 'Policy'), h('ul', { class: 'candidates' }, recovery.policy.map((each) => h('li', { key: each }, each)))),
   ];
 }

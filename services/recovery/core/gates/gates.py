@@ -154,7 +154,10 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
 def passed_gates(finding: Finding, context: GateContext) -> tuple[GateState, ...]:
     """Return the state of each gate for a recovery that starts: closed ones are bypassed by request."""
     states = gate_states(finding, context)
-    return tuple(state if state.open else replace(state, said=f"bypassed by request: {state.said}") for state in states)
+    return tuple(
+        state if state.open else replace(state, description=f"bypassed by request: {state.description}")
+        for state in states
+    )
 
 
 def gate_states(finding: Finding, context: GateContext) -> tuple[GateState, ...]:
@@ -165,8 +168,8 @@ def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
     closed = gate.check(finding, context)
     if closed is None:
         text = gate.passed if isinstance(gate.passed, str) else gate.passed(finding, context)
-        return GateState(gate.name, open=True, said=text)
-    return GateState(gate.name, open=False, said=closed.reason, unblocks=closed.unblocks)
+        return GateState(gate.name, open=True, description=text)
+    return GateState(gate.name, open=False, description=closed.reason, unblocks=closed.unblocks)
 
 
 def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | None:

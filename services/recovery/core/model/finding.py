@@ -87,7 +87,7 @@ class GateState:
 
     name: str
     open: bool
-    said: str
+    description: str
     unblocks: str = ""
 
 

@@ -40,7 +40,6 @@ class Refusal(enum.Enum):
     LAGGING = "lagging"
     APPLIER_BEHIND = "applier_behind"
     LOSS = "loss"
-    NOT_DESIGNATED = "not_designated"
     NOT_REPLICATING = "not_replicating"
     FILTERS_DIFFER = "filters_differ"
 
@@ -156,7 +155,7 @@ class PlanRefusal(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class FailoverPlan:
+class Plan:
     """A plan. Fields as in `recovery.proto`.
 
     Attributes:

@@ -111,7 +111,7 @@ class SemiSyncSource:
 
 
 @dataclass(frozen=True, slots=True)
-class Landmark:
+class PromotionPosition:
     """The position of the same state in two binary logs: that of a failed primary, and that of its successor."""
 
     failed: BinlogPosition
@@ -157,7 +157,7 @@ class Recovery:
     gates: tuple[GateState, ...] = ()
     policy: tuple[str, ...] = ()
     change: ChangePlan | None = None
-    landmark: Landmark | None = None
+    promotion_position: PromotionPosition | None = None
     waivers: tuple[str, ...] = ()
     expected_epoch: int | None = None
     trace_id: str = ""

@@ -29,9 +29,9 @@ from services.recovery.core.candidates.promotion_choice import (
 from services.recovery.core.candidates.ranking import IF_WANTED, Choice, choose_candidate, ranked, why_banned
 from services.recovery.core.model.plan import (
     CandidateVerdict,
-    FailoverPlan,
     Loss,
     LossState,
+    Plan,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
@@ -48,7 +48,7 @@ from services.shared.topology.key import InstanceKey
 _WITHOUT_PROMOTION = Loss(LossState.UNKNOWN, "", "no replica may be promoted")
 
 
-def plan_failover(situation: Situation) -> FailoverPlan:
+def plan_failover(situation: Situation) -> Plan:
     """Plan a failover of a primary, as if it were dead now.
 
     Candidates are its direct replicas and the replicas of the most advanced one; all other servers keep their source.
@@ -63,7 +63,7 @@ def plan_failover(situation: Situation) -> FailoverPlan:
     return _despite_veto(situation, search, plan) if plan.refusal is PlanRefusal.VETO else plan
 
 
-def plan_adoption(situation: Situation) -> FailoverPlan | None:
+def plan_adoption(situation: Situation) -> Plan | None:
     """Plan to keep a replica as the primary that an operator has promoted; None: there is none, or that is not safe.
 
     It is safe if that server has every transaction of the reachable members, and they all can replicate from it.
@@ -110,7 +110,7 @@ def plan_adoption(situation: Situation) -> FailoverPlan | None:
     return None if plan.chosen is None or is_stale else plan
 
 
-def _best(situation: Situation, search: Search) -> FailoverPlan:
+def _best(situation: Situation, search: Search) -> Plan:
     replacement = None if is_ideal(search) else find_replacement(search)
     return promotion(situation, promotion_choice(search, replacement))
 
@@ -135,7 +135,7 @@ def _search(situation: Situation, choice: Choice, chosen: Instance) -> Search:
     return Search(situation.primary, known, choice, searched, situation.policy, situation.passed_over)
 
 
-def _despite_veto(situation: Situation, search: Search, vetoed: FailoverPlan) -> FailoverPlan:
+def _despite_veto(situation: Situation, search: Search, vetoed: Plan) -> Plan:
     """Return the plan with a candidate that has no veto of its own; if there is none, the vetoed plan.
 
     Orchestrator promotes no server if the best one is vetoed, although another one may be as good.
@@ -156,7 +156,7 @@ def _despite_veto(situation: Situation, search: Search, vetoed: FailoverPlan) ->
     return vetoed if plan.chosen is None else plan
 
 
-def _to_target(situation: Situation, search: Search, target: InstanceKey) -> FailoverPlan:
+def _to_target(situation: Situation, search: Search, target: InstanceKey) -> Plan:
     """Plan the promotion of the requested replica; if it cannot be promoted, another one is."""
     named = next((replica for replica in situation.replicas if replica.key == target), None)
     listed = search.choice.candidates
@@ -178,7 +178,7 @@ def _to_target(situation: Situation, search: Search, target: InstanceKey) -> Fai
     return replace(plan, refusal=PlanRefusal.TARGET_NOT_PROMOTABLE, refusal_reason=reason)
 
 
-def promotion(situation: Situation, promotion_choice: PromotionChoice) -> FailoverPlan:
+def promotion(situation: Situation, promotion_choice: PromotionChoice) -> Plan:
     """Return the plan that promotes the chosen candidate, unless a veto forbids it."""
     field = promotion_choice.choice.field
     loss = expected_loss(situation, promotion_choice.successor, field.holdings if field.by_gtid else None)
@@ -208,9 +208,7 @@ def _veto(situation: Situation, successor: Instance, read_from: InstanceKey, los
     return veto(successor, situation.primary, read_from, loss, situation.policy)
 
 
-def refused(
-    situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str
-) -> FailoverPlan:
+def refused(situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str) -> Plan:
     none_chosen = [
         replace(candidate, verdict=CandidateVerdict.ELIGIBLE)
         if candidate.verdict is CandidateVerdict.CHOSEN
@@ -222,7 +220,7 @@ def refused(
     )
 
 
-def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate]) -> FailoverPlan:
+def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate]) -> Plan:
     """Return a plan without steps because no replica may be promoted, with the reason for each."""
     reasons = (
         "; ".join(f"{candidate.instance}: {candidate.reason}" for candidate in candidates) or "it has no known replica"
@@ -281,7 +279,7 @@ def other_of_pair(situation: Situation) -> Instance | None:
     return pair[0] if pair else None
 
 
-def plan_co_primary(situation: Situation) -> FailoverPlan:
+def plan_co_primary(situation: Situation) -> Plan:
     """Plan the promotion of the other co-primary; of the best replica if it is dead, or policy allows that."""
     other = other_of_pair(situation)
     choice = choose_candidate(situation.primary, situation.replicas, situation.policy, situation.stuck)
@@ -299,7 +297,7 @@ def plan_co_primary(situation: Situation) -> FailoverPlan:
     return promotion(situation, promotion_choice(search, find_replacement(search)))
 
 
-def _to_other(situation: Situation, search: Search, other: Instance) -> FailoverPlan:
+def _to_other(situation: Situation, search: Search, other: Instance) -> Plan:
     banned = why_banned(other, situation.policy)
     obstacle = banned[1] if banned is not None else "" if other.key == search.first.key else search.why_not(other)
     if obstacle:

@@ -14,7 +14,7 @@ from typing import Final
 from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
-    FailoverPlan,
+    Plan,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
@@ -33,14 +33,14 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 
-def plan_reconnect(situation: Situation) -> FailoverPlan:
+def plan_reconnect(situation: Situation) -> Plan:
     """Plan to stop and start the IO threads of replicas that report a running connection."""
     source = situation.failed
-    looked = [(replica, _why_left_out(replica, source)) for replica in situation.replicas]
-    entries = tuple(PromotionCandidate.of(replica.key, why, "its IO thread reconnects") for replica, why in looked)
+    reasons = [(replica, _why_left_out(replica, source)) for replica in situation.replicas]
+    entries = tuple(PromotionCandidate.of(replica.key, why, "its IO thread reconnects") for replica, why in reasons)
     steps = [
         step_on(replica, StepKind.RECONNECT, sequences.reconnect(replica, source))
-        for replica, why in looked
+        for replica, why in reasons
         if why is None
     ]
     if not steps:
@@ -60,7 +60,7 @@ def _why_left_out(replica: Instance, source: InstanceKey) -> tuple[Refusal, str]
     return None
 
 
-_PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], FailoverPlan]]] = {
+_PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_PRIMARY: plan_failover,
     RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary,
     RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
@@ -77,7 +77,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], FailoverPlan]]] = {
 }
 
 
-def decide(situation: Situation) -> FailoverPlan:
+def decide(situation: Situation) -> Plan:
     """Return the decision that a procedure needs: what is chosen and why. `dry_run.plan` adds the procedure's steps."""
     return _PLANNERS[situation.kind](situation)
 

@@ -18,9 +18,9 @@ from services.recovery.core.candidates.promotion_choice import PREFERRED, near
 from services.recovery.core.candidates.ranking import choose_candidate, ranked, why_banned, why_diverged, why_no_source
 from services.recovery.core.model.plan import (
     CandidateVerdict,
-    FailoverPlan,
     Loss,
     LossState,
+    Plan,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
@@ -99,7 +99,7 @@ def _will_have(target: Instance, situation: Situation) -> Held:
 
 def plan_moves(
     situation: Situation, moves: Moves, successor: InstanceKey, weighed: Mapping[InstanceKey, PromotionCandidate]
-) -> FailoverPlan:
+) -> Plan:
     """Return the plan for these moves.
 
     Args:
@@ -129,7 +129,7 @@ def plan_moves(
     )
 
 
-def plan_intermediate(situation: Situation) -> FailoverPlan:
+def plan_intermediate(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead intermediate primary, as if it were dead now."""
     failed = situation.primary
     above = _healthy_above(situation)
@@ -278,7 +278,7 @@ def is_group_member(instance: Instance) -> bool:
     return group is not None and bool(group.name) and group.state is not GroupMemberState.OFFLINE
 
 
-def plan_group_member(situation: Situation) -> FailoverPlan:
+def plan_group_member(situation: Situation) -> Plan:
     """Plan new sources for the replicas of a dead group member, as if it were dead now."""
     failed = situation.primary
     members = _other_members(situation)

@@ -24,9 +24,9 @@ from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     ExtraTransactions,
-    FailoverPlan,
     Loss,
     LossState,
+    Plan,
     PlanRefusal,
 )
 from services.recovery.core.model.recovery import Record
@@ -51,7 +51,7 @@ from services.shared.topology.sources import upstream_of
 Obstacle = tuple[PlanRefusal, str]
 
 
-def plan_rejoin(situation: Situation) -> FailoverPlan:
+def plan_rejoin(situation: Situation) -> Plan:
     """Plan how an instance becomes a replica of the current primary, the target of the situation."""
     former = situation.primary
     present = instance_of(situation.snapshot, situation.target) if situation.target is not None else None
@@ -92,7 +92,7 @@ def _why_not_now(former: Instance, present: Instance | None, situation: Situatio
     return None
 
 
-def _without_extra(situation: Situation, former: Instance, present: Instance) -> FailoverPlan:
+def _without_extra(situation: Situation, former: Instance, present: Instance) -> Plan:
     gone, has = purged(present), executed(former)
     lacks = missing(gone, has) if gone is not None and has is not None else gone
     if not lacks:
@@ -106,7 +106,7 @@ def _without_extra(situation: Situation, former: Instance, present: Instance) ->
     return refused(situation, (), PlanRefusal.NOWHERE_TO_RELOCATE, reason)
 
 
-def _with_extra(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> FailoverPlan:
+def _with_extra(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> Plan:
     known = situation.extra or ExtraTransactions(unknown=str(extra))
     harmless = type(extra).parse(known.never_acknowledged)
     if isinstance(harmless, MysqlGtidSet):  # Those of others may still arrive: an empty one would take their place.
@@ -139,7 +139,7 @@ def _attach(former: Instance, present: Instance) -> Step:
     return step_on(former, StepKind.ATTACH, sent, source=present.key)
 
 
-def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> FailoverPlan:
+def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> Plan:
     if not isinstance(extra, MysqlGtidSet):
         reason = "MariaDB cannot inject empty transactions for the GTIDs of other servers: restore it from a backup"
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
@@ -153,7 +153,7 @@ def _inject(situation: Situation, former: Instance, present: Instance, extra: Gt
     return _of(situation, (inject, attach), proof)
 
 
-def _clone(situation: Situation, former: Instance, present: Instance, given_up: ExtraTransactions) -> FailoverPlan:
+def _clone(situation: Situation, former: Instance, present: Instance, given_up: ExtraTransactions) -> Plan:
     if former.flavor is not Flavor.MYSQL:
         reason = "only MySQL has the clone plugin: restore it from a backup"
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
@@ -188,13 +188,13 @@ def _may_donate(donor: Instance, former: Instance) -> bool:
     return healthy and donor.flavor is former.flavor and donor.version == former.version
 
 
-def _of(situation: Situation, steps: Sequence[Step], proof: str) -> FailoverPlan:
+def _of(situation: Situation, steps: Sequence[Step], proof: str) -> Plan:
     assert situation.target is not None
     loss = Loss(LossState.PROVEN_NONE, proof=proof)
     return situation.plan(situation.target, steps, loss, followers=(situation.failed,))
 
 
-def plan_writable(situation: Situation) -> FailoverPlan:
+def plan_writable(situation: Situation) -> Plan:
     """Plan to make a read-only primary writable, whether it has restarted or not."""
     primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
     setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"

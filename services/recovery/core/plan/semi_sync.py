@@ -8,7 +8,7 @@ from dataclasses import replace
 from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
-    FailoverPlan,
+    Plan,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
@@ -22,7 +22,7 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
 
 
-def plan_semi_sync(situation: Situation) -> FailoverPlan:
+def plan_semi_sync(situation: Situation) -> Plan:
     """Plan to enable missing acknowledging replicas, and in exact mode to disable the surplus; the primary stays."""
     policy, primary = situation.policy, situation.primary
     exact = policy.enforce_exact_semi_sync_replicas
@@ -101,7 +101,7 @@ def _why_excluded(replica: Instance) -> tuple[Refusal, str] | None:
     return None
 
 
-def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: Sequence[Instance]) -> FailoverPlan:
+def _plan(situation: Situation, switched_on: Sequence[Instance], switched_off: Sequence[Instance]) -> Plan:
     # Enable before disabling: in the other order the primary could wait without any acknowledging replica.
     steps = [step_on(replica, StepKind.SEMI_SYNC, sequences.acknowledge(replica, True)) for replica in switched_on]
     steps += [step_on(replica, StepKind.SEMI_SYNC, sequences.acknowledge(replica, False)) for replica in switched_off]

@@ -21,9 +21,9 @@ from services.recovery.core.candidates.ranking import (
 )
 from services.recovery.core.model.plan import (
     CandidateVerdict,
-    FailoverPlan,
     Loss,
     LossState,
+    Plan,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
@@ -76,7 +76,7 @@ def _in_pair(instance: Instance, situation: Situation) -> bool:
     return instance.co_primary or any(instance.key in source.sources for source in sources)
 
 
-def plan_forced(situation: Situation) -> FailoverPlan:
+def plan_forced(situation: Situation) -> Plan:
     """Plan a requested failover to the named or the best replica; the primary may be alive.
 
     The lag of a replica does not matter here: the failover waits until it has caught up, and nothing is lost.
@@ -99,7 +99,7 @@ def why_not_forced(situation: Situation) -> Obstacle | None:
     return None
 
 
-def plan_switchover(situation: Situation) -> FailoverPlan:
+def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
     choice = choose_candidate(situation.primary, situation.replicas, situation.policy)
     obstacle = why_no_primary(situation) or _why_not_healthy(situation)
@@ -239,7 +239,7 @@ def _why_siblings_stay(situation: Situation, choice: Choice, target: Instance) -
     return PlanRefusal.SIBLINGS_NOT_RELOCATED, reason
 
 
-def _plan(situation: Situation, choice: Choice, target: Instance) -> FailoverPlan:
+def _plan(situation: Situation, choice: Choice, target: Instance) -> Plan:
     primary, failed = situation.primary, situation.failed
     siblings = _siblings(situation, choice, target)
     back = why_not_replicate_from(primary, target, situation.policy, promoted=True)

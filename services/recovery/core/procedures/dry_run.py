@@ -22,8 +22,8 @@ from services.recovery.core.commands import (
     PromoteResult,
     StepResult,
 )
-from services.recovery.core.model.plan import FailoverPlan, Loss, LossState, PlanRefusal
-from services.recovery.core.model.recovery import AUTOMATIC, Landmark, Recovery, Terms
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
+from services.recovery.core.model.recovery import AUTOMATIC, PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState, numbered
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import decide
@@ -37,7 +37,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-def plan(situation: Situation, side_effects: SideEffects = NO_SIDE_EFFECTS) -> FailoverPlan:
+def plan(situation: Situation, side_effects: SideEffects = NO_SIDE_EFFECTS) -> Plan:
     """Return what a recovery would do now, or why it would be refused."""
     if situation.kind is RecoveryKind.TOPOLOGY_CHANGE:
         reason = "topology changes are planned by TopologyService, for example with `primacy relocate --plan`"
@@ -128,8 +128,8 @@ class _Model:
             case StepKind.DRAIN | StepKind.CATCH_UP:
                 assert isinstance(command, ApplierCommand)
                 self.changed[server.key] = drained(server, fetched=command.target)
-                position = Landmark(LATER, LATER) if by_position(server, command.source) else None
-                return ApplierResult(number, done, gtid_set=command.target, landmark=position)
+                position = PromotionPosition(LATER, LATER) if by_position(server, command.source) else None
+                return ApplierResult(number, done, gtid_set=command.target, promotion_position=position)
             case StepKind.PROMOTE:
                 return PromoteResult(number, done, reading=server)
             case _:

@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
-from services.recovery.core.model.plan import CandidateVerdict, FailoverPlan, PlanRefusal
+from services.recovery.core.model.plan import CandidateVerdict, Plan, PlanRefusal
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.plan.failover import plan_adoption
 from services.recovery.core.plan.planning import decide
@@ -138,7 +138,7 @@ def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
         yield Together(freeze_steps([replica], situation.failed))
 
 
-def _require_no_needless_loss(run: Run, plan: FailoverPlan, setbacks: Setbacks) -> None:
+def _require_no_needless_loss(run: Run, plan: Plan, setbacks: Setbacks) -> None:
     """Keep a primary that was serving rather than lose its transactions; only an operator's first choice may."""
     fences = run.situation().steps_on(run.old_primary, StepKind.FENCE)
     can_continue = any(fence.undo for fence in fences) and run.old_primary.reading.last_check_valid
@@ -166,8 +166,10 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
             failures = setbacks.stuck if run.server(first.key).reading.last_check_valid else setbacks.excluded
             failures[first.key] = f"it did not apply its relay log: {drained.error}"
             return None
-        if isinstance(drained, ApplierResult) and drained.landmark is not None:
-            run.update(landmark=drained.landmark)  # Once the server is writable, this position cannot be determined.
+        if isinstance(drained, ApplierResult) and drained.promotion_position is not None:
+            run.update(
+                promotion_position=drained.promotion_position
+            )  # Once the server is writable, this position cannot be determined.
         if fetch is not None and not (yield from execute(fetch)).done:
             setbacks.passed_over.add(successor.key)
             return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.commands import FenceResult
-from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
+from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
 from services.recovery.core.plan.returned_server import plan_rejoin
 from services.recovery.core.plan.steps import fence_step
@@ -45,7 +45,7 @@ def rejoin(run: Run) -> Procedure[None]:
         raise Abort(f"{abort}; {state}") from None
 
 
-def _plan(run: Run) -> FailoverPlan:
+def _plan(run: Run) -> Plan:
     """Plan a rejoin; transactions are discarded only on request."""
     situation = run.situation(target=run.recovery.successor, extra=run.recovery.extra)
     if situation.automatic:

@@ -313,7 +313,7 @@ class RecoveryMachine:
         situation, server, recovery = self.run.situation(), self.run.server(step.instance), self.recovery
 
         # Without GTID, a re-point after a promotion applies the relay log to the common position first.
-        for source in _discarded_relay_logs(step, server) if recovery.landmark is None else ():
+        for source in _discarded_relay_logs(step, server) if recovery.promotion_position is None else ():
             if problem := why_only_copy(server, source, (*situation.cluster, self.run.server(source))):
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
@@ -360,7 +360,11 @@ class RecoveryMachine:
         self._start_side_effects()
 
         # The entry is needed for a new intent, and for a position that cannot be determined after the next step.
-        is_covered = not run.has_unwritten_intent and announced and self._written.landmark == self.recovery.landmark
+        is_covered = (
+            not run.has_unwritten_intent
+            and announced
+            and self._written.promotion_position == self.recovery.promotion_position
+        )
         return self._actions(write=not is_covered)
 
     def _actions(self, *, write: bool = True) -> Actions:

@@ -8,7 +8,7 @@ from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
-from services.recovery.core.model.plan import FailoverPlan, Loss, LossState, PlanRefusal
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.operations import EnableEvent, SetReadOnly, undo_of
 from services.recovery.core.plan.steps import (
@@ -54,7 +54,7 @@ def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
         raise Abort(objection, PlanRefusal.PRIMARY_NOT_UNIQUE)
 
 
-def choose(run: Run, plan: FailoverPlan) -> None:
+def choose(run: Run, plan: Plan) -> None:
     """Record which replica is promoted and why, or abort if the plan is a refusal."""
     run.update(
         successor=plan.chosen,
@@ -165,7 +165,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
             run.update(epoch=published.epoch)
 
     # Without GTID the old primary is last: its replicas must reach its final position, so its log must not grow.
-    last = [old_primary] if run.recovery.landmark is not None and old_primary in _followers(run) else []
+    last = [old_primary] if run.recovery.promotion_position is not None and old_primary in _followers(run) else []
     yield from _repoint(run, [key for key in _followers(run) if key not in last])
     yield from _repoint(run, last)
 
@@ -209,7 +209,7 @@ def _repoint(run: Run, replicas: Sequence[InstanceKey]) -> Procedure[None]:
     yield from _settle(
         run,
         [
-            follow_step(run.server(key), successor, by_position=recovery.landmark is not None)
+            follow_step(run.server(key), successor, by_position=recovery.promotion_position is not None)
             if key == recovery.failed
             else repoint_step(
                 run.server(key), recovery.source_before(key), recovery.source_after(key) or successor.key, successor.key
@@ -269,7 +269,7 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
     if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
         if swapped := sequences.swap_semi_sync(old_primary, successor):
             yield step_on(old_primary, StepKind.SEMI_SYNC, swapped)
-        unstarted = unstarted_step(old_primary, successor, by_position=recovery.landmark is not None)
+        unstarted = unstarted_step(old_primary, successor, by_position=recovery.promotion_position is not None)
         if unstarted is not None and old_primary.key not in recovery.lost_replicas:
             yield unstarted
 

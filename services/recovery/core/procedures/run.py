@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from services.recovery.core.commands import GuardResult, StepResult
-from services.recovery.core.model.plan import FailoverPlan, PlanRefusal
+from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
@@ -96,7 +96,7 @@ class Run:
         self.readings: dict[InstanceKey, Instance] = {}
         self.read_times: dict[InstanceKey, datetime] = {}
         self.fence: StepResult | None = None
-        self.plan: FailoverPlan | None = None
+        self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Step | None = None
         self._former_primaries = former_primaries
@@ -227,7 +227,7 @@ class Run:
         step = self.recovery.last_step(kind, instance)
         return step is not None and step.state is StepState.DONE
 
-    def decide(self, plan: FailoverPlan) -> FailoverPlan:
+    def decide(self, plan: Plan) -> Plan:
         """Keep a plan with its reasons, and return it.
 
         Raises:

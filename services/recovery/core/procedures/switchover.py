@@ -73,7 +73,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         if problem := reached.error or _why_not_equal(run, blocked, reached):
             raise Abort(f"{target.key} did not catch up with {primary.key}: {problem}")
         assert isinstance(reached, ApplierResult)
-        run.update(landmark=reached.landmark)
+        run.update(promotion_position=reached.promotion_position)
 
     # 5. Promote. The channel that the primary has been given does not make the two servers co-primaries.
     promoted = yield from execute(promotion_step(run, replace(primary, channels=())))
@@ -107,7 +107,9 @@ def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:
     target, primary = run.successor, run.recovery.failed
     if isinstance(reached, ApplierResult) and by_position(target, primary):
         # A position is returned only for a replica that stopped where its source stopped.
-        return "" if reached.landmark is not None else "its position in one of the two binary logs is not known"
+        return (
+            "" if reached.promotion_position is not None else "its position in one of the two binary logs is not known"
+        )
     if not isinstance(reached, ApplierResult) or reached.gtid_set is None or target.flavor is None:
         return "its position could not be read"
     final = parse_gtid_set(target.flavor, reached.source_gtid_set or blocked.gtid_set)

@@ -81,8 +81,8 @@ def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
     )
     if recovery.HasField("successor"):
         event.successor.CopyFrom(recovery.successor)
-    if recovery.HasField("landmark"):
-        event.successor_position.CopyFrom(recovery.landmark.successor)
+    if recovery.HasField("promotion_position"):
+        event.successor_position.CopyFrom(recovery.promotion_position.successor)
     if recovery.HasField("loss"):
         event.loss.CopyFrom(recovery.loss)
     return event
@@ -161,14 +161,14 @@ async def run_program(argv: Sequence[str], environment: Mapping[str, str], timeo
             code = await process.wait()
     except TimeoutError:
         await _kill(process)
-        return HookOutcome(False, _told(f"killed after {timeout.total_seconds():g} s", output.end()))
+        return HookOutcome(False, _with_output(f"killed after {timeout.total_seconds():g} s", output.end()))
     except BaseException:  # Cancelled: the next attempt must not find it running.
         await _kill(process)
         output.end()
         raise
     elapsed_ms = (time.monotonic() - started) * 1000
     how = f"exit code {code}" if code >= 0 else f"ended by {signal.Signals(-code).name}"
-    return HookOutcome(code == 0, _told(f"{how} after {elapsed_ms:.0f} ms", output.end()))
+    return HookOutcome(code == 0, _with_output(f"{how} after {elapsed_ms:.0f} ms", output.end()))
 
 
 async def _kill(process: asyncio.subprocess.Process) -> None:
@@ -177,7 +177,7 @@ async def _kill(process: asyncio.subprocess.Process) -> None:
     await asyncio.shield(process.wait())
 
 
-def _told(how: str, output: bytes) -> str:
+def _with_output(how: str, output: bytes) -> str:
     lines = last_lines(output)
     return f"{how}: {lines}" if lines else how
 
@@ -203,7 +203,7 @@ async def call_service(
             end_if_cancelled()
             return HookOutcome(False, last_lines(f"{endpoint}: {transport_message(error)}".encode()))
     elapsed_ms = (time.monotonic() - started) * 1000
-    return HookOutcome(True, _told(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
+    return HookOutcome(True, _with_output(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
 
 
 _THREADS: Final = 8
@@ -253,7 +253,7 @@ def _post(connection: http.client.HTTPConnection, url: str, headers: Mapping[str
         return HookOutcome(False, f"{_shown(url)}: {error or type(error).__name__}")
     elapsed_ms = (time.monotonic() - started) * 1000
     how = f"status {response.status} after {elapsed_ms:.0f} ms"
-    return HookOutcome(200 <= response.status < 300, _told(how, answer))
+    return HookOutcome(200 <= response.status < 300, _with_output(how, answer))
 
 
 def _abort(connection: http.client.HTTPConnection) -> None:
@@ -289,7 +289,7 @@ class HookCaller:
         self._term = term
         self._web = WebPoster()
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Call the hook of a command, unless the lease no longer allows it."""
         assert isinstance(command, HookCommand)
         call = command.call

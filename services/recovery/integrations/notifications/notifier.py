@@ -87,7 +87,7 @@ class Notifier:
         self._sent = sent
         self._leads = leads
         self._send = send or send_now
-        self._told: dict[str, datetime] = {}
+        self._sent_times: dict[str, datetime] = {}
         self._waiting = [(target, asyncio.Queue[Waiting](_MOST_WAITING)) for target in targets]
 
     def send(self, notification: Notification) -> None:
@@ -104,10 +104,10 @@ class Notifier:
 
     def _is_new(self, key: str, begin_time: datetime | None) -> bool:
         """Return whether no message about an event was sent; it counts as sent from now on, as long as it lasts."""
-        now, last_sent = utc_now(), self._told.pop(key, None)
-        self._told[key] = now
-        if len(self._told) > _MOST_KNOWN:
-            del self._told[next(iter(self._told))]
+        now, last_sent = utc_now(), self._sent_times.pop(key, None)
+        self._sent_times[key] = now
+        if len(self._sent_times) > _MOST_KNOWN:
+            del self._sent_times[next(iter(self._sent_times))]
         return last_sent is None or last_sent < min(begin_time or now, now - _SAME)
 
     def _linked(self, notification: Notification) -> Notification:
@@ -177,7 +177,7 @@ class Notifier:
                 continue
             try:
                 if not is_known:
-                    self._told, is_known = {**self._told, **await self._sent.recent()}, True
+                    self._sent_times, is_known = {**self._sent_times, **await self._sent.recent()}, True
                 for event in await events():
                     self.send(event)
             except DependencyUnavailable as error:

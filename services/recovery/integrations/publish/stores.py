@@ -70,7 +70,7 @@ class StorePublisher:
         self._wanted = wanted
         self._interval = interval
         self._changed = asyncio.Event()
-        self._told: dict[str, str] = {}
+        self._logged_problems: dict[str, str] = {}
         self.right = False
         """Whether all entries were correct at the last comparison."""
 
@@ -111,19 +111,19 @@ class StorePublisher:
         """Compare all entries once; return whether the store was reachable."""
         by_alias, problems = self._wanted()
         for cluster_id, problem in problems.items():
-            self._tell(f"cluster {cluster_id}", problem)
+            self._log_once(f"cluster {cluster_id}", problem)
         failures = 0
         for wanted in by_alias.values():
             try:
                 outcome = await self._bring_up(wanted)
             except StoreUnavailable as error:
                 failures += 1
-                self._tell(f"alias {wanted.alias}", str(error))
+                self._log_once(f"alias {wanted.alias}", str(error))
                 if failures == _FAILURES:  # The store is unreachable, not the key: do not wait for a timeout per key.
                     break
             else:
-                self._tell(f"alias {wanted.alias}", str(outcome) if isinstance(outcome, Newer) else "")
-        self.right = not failures and not any(self._told.values())
+                self._log_once(f"alias {wanted.alias}", str(outcome) if isinstance(outcome, Newer) else "")
+        self.right = not failures and not any(self._logged_problems.values())
         return not failures
 
     async def _bring_up(self, wanted: Announcement) -> Newer | None:
@@ -139,11 +139,11 @@ class StorePublisher:
                 log.info("recovery.store_written", extra={**facts, "names": sorted((*outcome.put, *outcome.delete))})
         raise StoreUnavailable(f"{self.name}: {key} was changed by other writers at every attempt")
 
-    def _tell(self, subject: str, problem: str) -> None:
+    def _log_once(self, subject: str, problem: str) -> None:
         """Log a problem once, and once when it is solved."""
-        if self._told.get(subject, "") == problem:
+        if self._logged_problems.get(subject, "") == problem:
             return
-        self._told[subject] = problem
+        self._logged_problems[subject] = problem
         facts = {"store": self.name, "subject": subject, "problem": problem}
         if problem:
             log.warning("recovery.store_inconsistent", extra=facts)
@@ -172,7 +172,7 @@ class Stores:
         """For each store, whether its entries were correct at the last comparison."""
         return {name: publisher.right for name, publisher in self._publishers.items()}
 
-    async def carry_out(self, command: Command, guard: LeaseGuard) -> StepResult:
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Publish the new primary of a recovery in one store, and read it back; see `ports.SideEffectHandler`."""
         number, name = command.step.number, command.step.subject
         publisher = self._publishers.get(name)

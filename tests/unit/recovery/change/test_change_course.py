@@ -44,7 +44,7 @@ class Servers:
     holding: set[int] = field(default_factory=set)
     sent: list[str] = field(default_factory=list)
 
-    def carry_out(self, command: Command) -> StepResult:
+    def execute(self, command: Command) -> StepResult:
         here, number = command.step.planned, command.step.number
         if command.step.kind is StepKind.UNDO:
             if here in self.cannot_undo:
@@ -94,7 +94,7 @@ def carried(recovery: Recovery, servers: Servers, crash_at: int | None = None) -
             continue
         following: Actions | None = None
         for command in actions.commands:
-            result = servers.carry_out(command)
+            result = servers.execute(command)
             if crashes():
                 machine = RecoveryMachine(journal)
                 following = machine.resume(SNAPSHOT, NOW)
@@ -190,7 +190,7 @@ def test_cancelled_change_begins_nothing_further_and_is_undone() -> None:
     actions = machine.start(SNAPSHOT, NOW)
     machine.cancel("ada: wrong replica")
     while not actions.close:
-        following = [machine.ended(servers.carry_out(command), SNAPSHOT, NOW) for command in actions.commands][-1]
+        following = [machine.ended(servers.execute(command), SNAPSHOT, NOW) for command in actions.commands][-1]
         assert following is not None
         actions = following
     assert servers.sent == ["do 1", "do 3", "undo 1"]

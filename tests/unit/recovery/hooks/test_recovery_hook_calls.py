@@ -278,7 +278,7 @@ async def test_hook_is_not_called_under_a_lease_that_is_lost(caller: HookCaller,
     lease.lose()
 
     with pytest.raises(LeaseLost):
-        await caller.carry_out(command(call(RunProgram(("/bin/touch", str(touched))))), guard)
+        await caller.execute(command(call(RunProgram(("/bin/touch", str(touched))))), guard)
     assert not touched.exists()
 
 
@@ -286,7 +286,7 @@ async def test_hook_may_outlast_its_hold(caller: HookCaller) -> None:
     hold_until_ns = boottime_ns() + nanoseconds(timedelta(seconds=5))
     guard = FakeLease(7, valid_for=timedelta(seconds=1)).guard().for_step(hold_until_ns)
 
-    done = await caller.carry_out(command(call(RunProgram(("/bin/true",)), timedelta(minutes=5))), guard)
+    done = await caller.execute(command(call(RunProgram(("/bin/true",)), timedelta(minutes=5))), guard)
     assert (done.number, done.state) == (4, StepState.DONE)
 
 
@@ -294,7 +294,7 @@ async def test_step_of_a_hook_that_failed_says_which_attempt_it_was(caller: Hook
     failing = call(RunProgram(("/bin/false",)))
     failing = replace(failing, hook=replace(failing.hook, on_failure=OnFailure.RETRY))
 
-    result = await caller.carry_out(command(failing), FakeLease(7).guard())
+    result = await caller.execute(command(failing), FakeLease(7).guard())
 
     assert result.state is StepState.FAILED
     assert result.error.startswith("attempt 1 of 3: exit code 1 after ")

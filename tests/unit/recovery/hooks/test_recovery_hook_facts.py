@@ -28,7 +28,7 @@ from services.recovery.core.hooks import (
     substituted,
 )
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.recovery import Landmark, Recovery
+from services.recovery.core.model.recovery import PromotionPosition, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.integrations.hooks.caller import event_to_proto, variables_of
 from services.recovery.integrations.hooks.configuration_file import read_hooks
@@ -95,8 +95,8 @@ def test_scripts_for_orchestrator_find_what_they_know() -> None:
 
 
 def test_without_gtid_hooks_learn_where_the_log_of_the_successor_began_to_count() -> None:
-    landmark = Landmark(BinlogPosition("binlog.000003", 900), BinlogPosition("binlog.000007", 155))
-    placed = replace(AFTER, recovery=replace(DONE, landmark=landmark))
+    promotion_position = PromotionPosition(BinlogPosition("binlog.000003", 900), BinlogPosition("binlog.000007", 155))
+    placed = replace(AFTER, recovery=replace(DONE, promotion_position=promotion_position))
     event = event_to_proto(HookCall(hook(HookPoint.POST_FAILOVER, "page"), placed, "key-1"), 9)
 
     assert orchestrator(placed)["ORC_SUCCESSOR_BINLOG_COORDINATES"] == "binlog.000007:155"
