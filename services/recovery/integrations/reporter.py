@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Final
 
@@ -119,8 +119,6 @@ class Reporter:
 PREFIX: Final = "primacy_recovery_"
 SECONDS: Final = (0.01, 0.05, 0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0)
 """Histogram buckets: a store responds within the first ones, a hook may take minutes."""
-
-Values = Iterable[Observation]
 
 
 class SideEffectMetrics:
