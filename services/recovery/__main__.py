@@ -15,29 +15,39 @@ from typing import Final, TypeVar
 from primacy.recovery.v1 import notification_pb2_grpc, recovery_pb2_grpc, topology_pb2_grpc
 
 from services.recovery.app import RecoveryApp
-from services.recovery.audit import AuditFile, StopNotes, log_stop
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.downtimes import LostDowntimes
+from services.recovery.clients.feeds import Feeds
+from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.core.hooks import NO_HOOKS, Hooks
-from services.recovery.core.model.plan import FailoverPlan
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.notifications import Notification, Target, current_events, example, parse_targets
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.hooks.caller import HookCaller
-from services.recovery.hooks.reading import read_hooks
-from services.recovery.messages.convert_requests import replaced_policy
-from services.recovery.node import RecoveryNode
-from services.recovery.node_state import NodeState
-from services.recovery.notifier import Notifier
-from services.recovery.policy import Policies
-from services.recovery.ports import SideEffectHandler, SideEffectHandlers
-from services.recovery.protection import ProtectionWatch
-from services.recovery.publish.etcd import EtcdAccount
-from services.recovery.publish.proxysql import ProxysqlAccount, ProxysqlPublisher, ProxysqlServer, wanted_writers
-from services.recovery.publish.stores import (
+from services.recovery.integrations.hooks.caller import HookCaller
+from services.recovery.integrations.hooks.configuration_file import read_hooks
+from services.recovery.integrations.notifications.alarms_and_audit import Alarms, AuditedMessages
+from services.recovery.integrations.notifications.messages import (
+    Notification,
+    Target,
+    current_events,
+    example,
+    parse_targets,
+)
+from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.protection_metrics import ProtectionWatch
+from services.recovery.integrations.publish.etcd import EtcdAccount
+from services.recovery.integrations.publish.proxysql import (
+    ProxysqlAccount,
+    ProxysqlPublisher,
+    ProxysqlServer,
+    wanted_writers,
+)
+from services.recovery.integrations.publish.stores import (
     StoreAccess,
     StorePublisher,
     Stores,
@@ -45,7 +55,13 @@ from services.recovery.publish.stores import (
     system_resolver,
     wanted_of,
 )
-from services.recovery.reporter import Reporter, SideEffectMetrics, make_gauges
+from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
+from services.recovery.messages.convert_requests import replaced_policy
+from services.recovery.node.audit import AuditFile, StopNotes, log_stop
+from services.recovery.node.node import RecoveryNode
+from services.recovery.node.policy import Policies
+from services.recovery.node.state import NodeState
+from services.recovery.ports import SideEffectHandler, SideEffectHandlers
 from services.recovery.server import (
     ERROR_DOMAIN,
     ERRORS,
@@ -59,17 +75,12 @@ from services.recovery.server import (
     topology_servicer,
 )
 from services.recovery.settings import RecoverySettings
-from services.recovery.wire.consensus_client import ConsensusClient
-from services.recovery.wire.downtimes import LostDowntimes
-from services.recovery.wire.feeds import Feeds
-from services.recovery.wire.lease_holder import LeaseChecks, LeaseHolder, Presence
-from services.recovery.wire.people import Alarms, AuditedMessages
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.forwarding import ForwardInterceptor
 from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
-from services.shared.runtime.process import keep_loop_prompt
+from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.values import EXIT_CONFIG, read_secret
@@ -86,7 +97,7 @@ class UnusableFile(ValueError):
     """A configuration file is not valid; the text names the file and the error."""
 
 
-def said(file: Path | None, default: T, read: Callable[[str], T]) -> T:
+def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -> T:
     """Return what a file in the settings says; the default if there is none.
 
     Raises:
@@ -124,7 +135,7 @@ def credentials(settings: RecoverySettings) -> Credentials:
     """Return the sources of replication accounts for servers that have none."""
 
     def account(user: str, file: Path | None) -> ReplicationAccount | None:
-        return ReplicationAccount(user, said(file, "", str)) if user else None
+        return ReplicationAccount(user, read_setting_file(file, "", str)) if user else None
 
     return Credentials(
         settings.replication_credentials_query,
@@ -137,18 +148,24 @@ def store_access(settings: RecoverySettings) -> StoreAccess:
     return StoreAccess(
         settings.key_value_timeout,
         settings.key_value_ca_file,
-        said(settings.consul_token_file, "", str),
-        EtcdAccount(settings.etcd_user, said(settings.etcd_password_file, "", str)),
+        read_setting_file(settings.consul_token_file, "", str),
+        EtcdAccount(settings.etcd_user, read_setting_file(settings.etcd_password_file, "", str)),
     )
 
 
 def proxysql_of(settings: RecoverySettings, node_state: NodeState, leads: Callable[[], bool]) -> ProxysqlPublisher:
     """Return the publisher that updates ProxySQL servers while this node leads."""
-    account = ProxysqlAccount(settings.proxysql_user, lambda: said(settings.proxysql_password_file, "admin", str))
+    account = ProxysqlAccount(
+        settings.proxysql_user, lambda: read_setting_file(settings.proxysql_password_file, "admin", str)
+    )
     return ProxysqlPublisher(
-        [ProxysqlServer(each, account, settings.key_value_timeout) for each in settings.proxysql_servers],
+        [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
         lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
-        lambda: (leads(), node_state.publications, [each.recovery.recovery_id for each in node_state.open_records()]),
+        lambda: (
+            leads(),
+            node_state.publications,
+            [record.recovery.recovery_id for record in node_state.open_records()],
+        ),
         settings.key_value_interval,
     )
 
@@ -158,13 +175,13 @@ def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeS
     resolve = system_resolver(settings.key_value_timeout)
     publishers = [
         StorePublisher(
-            open_store(each, access),
+            open_store(address, access),
             resolve,
             settings.key_value_prefix,
             partial(wanted_of, node_state),
             settings.key_value_interval,
         )
-        for each in settings.key_value_stores
+        for address in settings.key_value_stores
     ]
     return Stores(node_state, publishers)
 
@@ -180,12 +197,12 @@ class Inputs:
 
     @classmethod
     def read(cls, settings: RecoverySettings) -> Inputs:
-        """Read the files; raises the same errors as `said`."""
+        """Read the files; raises the same errors as `read_setting_file`."""
         return cls(
             executor_settings(settings),
             store_access(settings),
-            said(settings.hooks_file, NO_HOOKS, read_hooks),
-            said(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
+            read_setting_file(settings.hooks_file, NO_HOOKS, read_hooks),
+            read_setting_file(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
         )
 
 
@@ -244,10 +261,10 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             lambda: holder.live and node_state.leadership.local,
         )
         by_kind: dict[StepKind, SideEffectHandler] = {
-            StepKind.HOOK: caller.carry_out,
-            StepKind.STORE: calls.of_stores(stores.carry_out),
-            StepKind.DOWNTIME: lost.carry_out,
-            StepKind.END_DOWNTIME: lost.carry_out,
+            StepKind.HOOK: caller.execute,
+            StepKind.STORE: calls.of_stores(stores.execute),
+            StepKind.DOWNTIME: lost.execute,
+            StepKind.END_DOWNTIME: lost.execute,
         }
         changed = asyncio.Event()
         session_id = str(uuid.uuid4())
@@ -268,10 +285,10 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         app = RecoveryApp(node)
 
         async def events() -> Iterable[Notification]:
-            recoveries = [each.recovery for each in node_state.records.values()]
+            recoveries = [record.recovery for record in node_state.records.values()]
             return current_events(recoveries, app.known_blocked, await alarms.current(), node_state.findings, utc_now())
 
-        def plan_now(primary: InstanceKey) -> FailoverPlan:
+        def plan_now(primary: InstanceKey) -> Plan:
             situation = app.node.situation(primary)
             return plan(replace(situation, kind=kind_if_dead(situation)))
 
@@ -345,11 +362,11 @@ async def apart(part: Callable[[], Awaitable[None]]) -> None:
 
 
 async def report_health(server: GrpcServer, feeds: Feeds, changed: asyncio.Event) -> None:
-    told: bool | None = None
+    serving: bool | None = None
     while True:
-        if feeds.serving is not told:
-            told = feeds.serving
-            await server.set_all_serving(serving=told)
+        if feeds.serving is not serving:
+            serving = feeds.serving
+            await server.set_all_serving(serving=serving)
         await changed.wait()
         changed.clear()
 
@@ -364,7 +381,7 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"cannot read {error.filename}: {error.strerror}\n")
         return EXIT_CONFIG
-    keep_loop_prompt()
+    tune_for_latency()
     return asyncio.run(serve(settings, inputs))
 
 

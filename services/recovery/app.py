@@ -16,7 +16,6 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NoReturn
 
-from services.recovery.blockers import Blockers
 from services.recovery.core.directory import (
     UnpublishedNotes,
     found_primaries,
@@ -36,14 +35,15 @@ from services.recovery.core.gates.gates import gate_ahead, passed_gates
 from services.recovery.core.gates.registry_gates import GateContext, policy_lines
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState, PublishedPrimary
 from services.recovery.core.model.recovery import Record
-from services.recovery.detection_hooks import DetectionHooks
-from services.recovery.former_primaries import FormerPrimaries, FormerPrimaryWatcher
-from services.recovery.new_recoveries import recovery_of_finding
-from services.recovery.node import RecoveryNode
-from services.recovery.node_state import RecoveryQueries
-from services.recovery.policy import OperatorActions
-from services.recovery.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
-from services.recovery.requests import Requests
+from services.recovery.node.node import RecoveryNode
+from services.recovery.node.policy import OperatorActions
+from services.recovery.node.state import RecoveryQueries
+from services.recovery.use_cases.blockers import Blockers
+from services.recovery.use_cases.detection_hooks import DetectionHooks
+from services.recovery.use_cases.former_primaries import FormerPrimaries, FormerPrimaryWatcher
+from services.recovery.use_cases.new_recoveries import recovery_of_finding
+from services.recovery.use_cases.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
+from services.recovery.use_cases.requests import Requests
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 
@@ -91,7 +91,7 @@ class RecoveryApp:
         self._is_crowded = False
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
-        self._looked: dict[InstanceKey, Finding] = {}
+        self._handled_findings: dict[InstanceKey, Finding] = {}
         self._judgements = 0
         self.known_blocked: list[BlockedFinding] = []
 
@@ -119,7 +119,7 @@ class RecoveryApp:
 
     async def _consider(self) -> bool:
         """Handle new findings, then check all clusters if this is due; return whether it was."""
-        self._detecting.look()
+        self._detecting.reconcile()
         if self.node.lease.draining and self._recoveries.idle:
             self.node.lease.schedule_release()
         everything = self._pace.is_due
@@ -145,9 +145,9 @@ class RecoveryApp:
         While no slot is free, findings are postponed before anything is computed for them.
         """
         self._judgements = self._state.judgements
-        before, self._looked = self._looked, dict(self._state.findings)
+        before, self._handled_findings = self._handled_findings, dict(self._state.findings)
         postponed, self._blockers.postponed = self._blockers.postponed, set()
-        called = [each for each in self._looked.values() if each.recovery is not None]
+        called = [finding for finding in self._handled_findings.values() if finding.recovery is not None]
         for finding in sorted(called, key=_urgency):
             is_due = everything or finding.instance in postponed or before.get(finding.instance) is not finding
             if not is_due or self._state.findings.get(finding.instance) is not finding:
@@ -171,8 +171,10 @@ class RecoveryApp:
         if cluster_id in running:
             return True
         if not self._is_crowded:
-            records = ((each, self._state.open_record(each)) for each in running)
-            self._is_crowded = not self._places.free({each: found.log_index if found else 0 for each, found in records})
+            records = ((running_id, self._state.open_record(running_id)) for running_id in running)
+            self._is_crowded = not self._places.free(
+                {record_cluster: record.log_index if record else 0 for record_cluster, record in records}
+            )
         return not self._is_crowded
 
     def _begin(self, cluster_id: str, work: Work) -> None:
@@ -183,30 +185,30 @@ class RecoveryApp:
         """Check former primaries, the directory, and blocked findings."""
         if self._state.ready:
             self._former_primary_watcher.update()
-            await self._breathe()
+            await self._yield_to_new_findings()
         if self._state.ready and self.node.may_act:
-            self._formers.look()
-            await self._breathe()
+            self._formers.reconcile()
+            await self._yield_to_new_findings()
         if self._state.ready and self.node.may_act:
-            busy = {each.recovery.cluster_id for each in self._state.open_records()}
+            busy = {record.recovery.cluster_id for record in self._state.open_records()}
             for primary in found_primaries(self._state.snapshot, self._state.primaries, busy):
                 self._recoveries.start(primary.cluster_id, partial(self._publish, primary))
-            await self._breathe()
+            await self._yield_to_new_findings()
         if self._state.ready and self._state.leadership.local:
             self._note_unpublished()
         explained = []
         for finding in list(self._state.findings.values()):
             explained.append(self._blockers.explain(finding))
-            await self._breathe()
+            await self._yield_to_new_findings()
         now = utc_now()
         self.known_blocked = self._blockers.dated(explained, now)
         on_any_node = []
         for blocked in self.known_blocked:
             on_any_node.append(self._blockers.on_any_node(blocked))
-            await self._breathe()
+            await self._yield_to_new_findings()
         self.attempts.note_blocked(on_any_node, now)
 
-    async def _breathe(self) -> None:
+    async def _yield_to_new_findings(self) -> None:
         """Let other tasks run between two pieces of a survey; findings that arrived meanwhile are handled first."""
         await self._pace.yield_to_loop()
         if self._judgements != self._state.judgements and self._state.ready and self.node.may_act:
@@ -226,14 +228,14 @@ class RecoveryApp:
         promoting = promotes(finding, self._gate_context(finding))
         await self._recoveries.run(recovery, period if promoting else NO_BLOCK)
 
-    async def _publish(self, found: PublishedPrimary) -> None:
+    async def _publish(self, primary: PublishedPrimary) -> None:
         async with self._publishing:
             guard = self.node.lease.guard()
             if guard is None:
                 return
-            request_id = str(uuid.uuid5(uuid.UUID(found.cluster_id), f"{found.server_uuid} {found.epoch}"))
-            published = await self.node.publish(request_id, guard.token, found)
-        facts = {"cluster": found.cluster_id, "instance": str(found.endpoint), "epoch": published.epoch}
+            request_id = str(uuid.uuid5(uuid.UUID(primary.cluster_id), f"{primary.server_uuid} {primary.epoch}"))
+            published = await self.node.publish(request_id, guard.token, primary)
+        facts = {"cluster": primary.cluster_id, "instance": str(primary.endpoint), "epoch": published.epoch}
         log.info("recovery.primary_published", extra=facts)
 
     def blocked(self, cluster: str) -> list[BlockedFinding]:
@@ -243,9 +245,11 @@ class RecoveryApp:
             cluster: Only this one: its id or exact alias; empty = all.
         """
         cluster_id = self._state.cluster_of(cluster)
-        found = self._blockers.blocked(utc_now())
-        chosen = (each for each in found if cluster_id in ("", each.cluster_id))
-        return [replace(each, gates=self._blockers.gates(each.instance)) for each in chosen]
+        all_blocked = self._blockers.blocked(utc_now())
+        chosen = (blocked_finding for blocked_finding in all_blocked if cluster_id in ("", blocked_finding.cluster_id))
+        return [
+            replace(blocked_finding, gates=self._blockers.gates(blocked_finding.instance)) for blocked_finding in chosen
+        ]
 
     def note_refused(self, attempt: Attempt) -> None:
         """Record a refused request; without a cluster, that of its instance is used."""
@@ -256,7 +260,7 @@ class RecoveryApp:
     def attempts_at(self, cluster: str) -> list[Attempt]:
         """Return attempts without a recovery, of one cluster (ID or exact alias) or of all, newest first."""
         names = {cluster, self._state.cluster_of(cluster)}
-        return [each for each in self.attempts.all() if not cluster or each.cluster in names]
+        return [attempt for attempt in self.attempts.all() if not cluster or attempt.cluster in names]
 
     def _passed_gates(self, finding: Finding) -> tuple[GateState, ...]:
         return passed_gates(finding, self._gate_context(finding))
@@ -287,7 +291,7 @@ class RecoveryApp:
         return gate_ahead(dead, self._gate_context(dead))
 
     def _paused_until(self) -> datetime | None:
-        begun = sum(1 for each in self._recoveries.clusters if self._state.open_record(each) is None)
+        begun = sum(1 for cluster in self._recoveries.clusters if self._state.open_record(cluster) is None)
         return self._policies.brake.until(self._state.records.values(), utc_now(), begun)
 
     def _have_conditions_changed(self, last: Record) -> bool:

@@ -3,7 +3,7 @@
     offline --failed HOST:PORT [--kind KIND] [--target HOST:PORT] [--any-target] FILE
 
 Prints the plan that the recovery service would make of this topology as one JSON object, a
-`primacy.recovery.v1.FailoverPlan`: `chosen`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
+`primacy.recovery.v1.Plan`: `chosen`, `candidates` in order with verdict and reason, `steps`, and so on. FILE is
 protobuf JSON of a `TopologySnapshot`, as `primacy topology --output json` writes it; `-` is standard input. Beside the
 snapshot's own fields it may have `policy`, a `primacy.consensus.v1.Policy`, and those that `primacy analyze`
 reads. Files written by discovery are complete for every reachable instance. In handwritten files, omitted values have
@@ -35,12 +35,12 @@ from typing import Final, TypeVar
 from google.protobuf import json_format
 from primacy.consensus.v1 import registry_pb2
 
-from services.recovery.core.model.plan import FailoverPlan
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.planning import kind_if_dead
-from services.recovery.core.plan.situation import Situation
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.dry_run import plan
+from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.registry.policy import LossRule, invalid_fields, values_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -71,10 +71,10 @@ def with_omitted(
         failed: The failed instance; None = all are healthy.
     """
     instances = snapshot.instances
-    told = any(file.says(key, "reading") for key in instances)
-    flavor = _usual(each.flavor for each in instances.values()) or Flavor.MYSQL
-    version = _usual(each.version for each in instances.values() if each.flavor is flavor) or ""
-    binlog_format = _usual(each.binlog_format for each in instances.values()) or ""
+    has_readings = any(file.says(key, "reading") for key in instances)
+    flavor = _usual(instance.flavor for instance in instances.values()) or Flavor.MYSQL
+    version = _usual(instance.version for instance in instances.values() if instance.flavor is flavor) or ""
+    binlog_format = _usual(instance.binlog_format for instance in instances.values()) or ""
     answers = Reading(last_checked_time=taken, last_seen_time=taken, last_check_valid=True)
 
     def complete(instance: Instance) -> Instance:
@@ -83,21 +83,22 @@ def with_omitted(
             flavor=instance.flavor or flavor,
             version=instance.version or (version if instance.flavor in (None, flavor) else ""),
             binlog_format=instance.binlog_format or binlog_format,
-            reading=instance.reading if told or instance.key == failed else answers,
+            reading=instance.reading if has_readings or instance.key == failed else answers,
             log_bin=instance.log_bin is not False,
             log_replica_updates=instance.log_replica_updates is not False,
             read_only=bool(instance.channels) if instance.read_only is None else instance.read_only,
             channels=tuple(
-                _complete(each, partial(file.channel_says, instance.key, each.name)) for each in instance.channels
+                _complete(channel, partial(file.channel_says, instance.key, channel.name))
+                for channel in instance.channels
             ),
         )
 
-    return replace(snapshot, instances={key: complete(each) for key, each in instances.items()})
+    return replace(snapshot, instances={key: complete(instance) for key, instance in instances.items()})
 
 
-def _usual(said: Iterable[_Value]) -> _Value | None:
-    counts = Counter(each for each in said if each)
-    return max(counts, key=lambda each: (counts[each], str(each)), default=None)
+def _usual(values: Iterable[_Value]) -> _Value | None:
+    counts = Counter(value for value in values if value)
+    return max(counts, key=lambda value: (counts[value], str(value)), default=None)
 
 
 def _complete(channel: ReplicationChannel, says: Callable[[str], bool]) -> ReplicationChannel:
@@ -173,7 +174,7 @@ def _asked(situation: Situation, given: argparse.Namespace) -> Situation:
     return replace(situation, kind=kind, target=given.target, any_target=given.any_target)
 
 
-def _json(planned: FailoverPlan) -> str:
+def _json(planned: Plan) -> str:
     values = json_format.MessageToDict(
         plan_to_proto(planned), preserving_proto_field_name=True, always_print_fields_with_no_presence=True
     )

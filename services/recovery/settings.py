@@ -9,7 +9,7 @@ from typing import Annotated, Self
 from pydantic import BeforeValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
-from services.recovery.core.announcements import StoreAddress
+from services.recovery.core.key_value_entries import StoreAddress
 from services.recovery.core.proxysql import WriterHostgroup
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode
@@ -136,7 +136,7 @@ class RecoverySettings(MysqlAccess):
     """Number of threads for connections to failed primaries; the others never wait for a hung one."""
 
     @model_validator(mode="after")
-    def _times_make_sense(self) -> Self:
+    def _check_durations(self) -> Self:
         times = (
             "drain_timeout",
             "fence_timeout",

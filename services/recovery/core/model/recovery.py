@@ -111,7 +111,7 @@ class SemiSyncSource:
 
 
 @dataclass(frozen=True, slots=True)
-class Landmark:
+class PromotionPosition:
     """The position of the same state in two binary logs: that of a failed primary, and that of its successor."""
 
     failed: BinlogPosition
@@ -157,7 +157,7 @@ class Recovery:
     gates: tuple[GateState, ...] = ()
     policy: tuple[str, ...] = ()
     change: ChangePlan | None = None
-    landmark: Landmark | None = None
+    promotion_position: PromotionPosition | None = None
     waivers: tuple[str, ...] = ()
     expected_epoch: int | None = None
     trace_id: str = ""
@@ -206,7 +206,7 @@ class Recovery:
 
     def source_after(self, replica: InstanceKey) -> InstanceKey | None:
         """Return the source that a server should have in the end: the one that was planned, or the new primary."""
-        planned = (each.source for each in self.candidates if each.instance == replica)
+        planned = (candidate.source for candidate in self.candidates if candidate.instance == replica)
         given = (
             step.source
             for step in reversed(self.steps)

@@ -1,6 +1,6 @@
 """Plans a failover: the promoted server, the new sources and the possible loss. Pure.
 
-The replica is chosen in two stages: `candidate.py` ranks the direct replicas, and `promotion_choice.py` may prefer
+The replica is chosen in two stages: `ranking.py` ranks the direct replicas, and `promotion_choice.py` may prefer
 another one to the first. `safety/loss.py` computes what may be lost.
 
 A dry run and a real failover use the same planner; a real failover calls it with readings made after the replicas were
@@ -13,19 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.model.plan import (
-    CandidateVerdict,
-    FailoverPlan,
-    Loss,
-    LossState,
-    PlanRefusal,
-    PromotionCandidate,
-    Refusal,
-)
-from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.candidate import IF_WANTED, Choice, choose_candidate, ranked, why_banned
-from services.recovery.core.plan.positions import applied_all, by_position, has_own_transactions
-from services.recovery.core.plan.promotion_choice import (
+from services.recovery.core.candidates.promotion_choice import (
     PromotionChoice,
     ReplacementCandidate,
     Search,
@@ -38,9 +26,21 @@ from services.recovery.core.plan.promotion_choice import (
     promotion_choice,
     veto,
 )
-from services.recovery.core.plan.situation import Situation, dead_between, descendants_below, read_from
+from services.recovery.core.candidates.ranking import IF_WANTED, Choice, choose_candidate, ranked, why_banned
+from services.recovery.core.model.plan import (
+    CandidateVerdict,
+    Loss,
+    LossState,
+    Plan,
+    PlanRefusal,
+    PromotionCandidate,
+    Refusal,
+)
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.positions import applied_all, by_position, has_own_transactions
 from services.recovery.core.safety.loss import expected_loss
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
+from services.recovery.core.situation import Situation, dead_between, descendants_below, read_from
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -48,7 +48,7 @@ from services.shared.topology.key import InstanceKey
 _WITHOUT_PROMOTION = Loss(LossState.UNKNOWN, "", "no replica may be promoted")
 
 
-def plan_failover(situation: Situation) -> FailoverPlan:
+def plan_failover(situation: Situation) -> Plan:
     """Plan a failover of a primary, as if it were dead now.
 
     Candidates are its direct replicas and the replicas of the most advanced one; all other servers keep their source.
@@ -63,7 +63,7 @@ def plan_failover(situation: Situation) -> FailoverPlan:
     return _despite_veto(situation, search, plan) if plan.refusal is PlanRefusal.VETO else plan
 
 
-def plan_adoption(situation: Situation) -> FailoverPlan | None:
+def plan_adoption(situation: Situation) -> Plan | None:
     """Plan to keep a replica as the primary that an operator has promoted; None: there is none, or that is not safe.
 
     It is safe if that server has every transaction of the reachable members, and they all can replicate from it.
@@ -110,7 +110,7 @@ def plan_adoption(situation: Situation) -> FailoverPlan | None:
     return None if plan.chosen is None or is_stale else plan
 
 
-def _best(situation: Situation, search: Search) -> FailoverPlan:
+def _best(situation: Situation, search: Search) -> Plan:
     replacement = None if is_ideal(search) else find_replacement(search)
     return promotion(situation, promotion_choice(search, replacement))
 
@@ -129,36 +129,36 @@ def _choice(situation: Situation) -> Choice:
 def _search(situation: Situation, choice: Choice, chosen: Instance) -> Search:
     below = situation.snapshot.direct_replicas(chosen.key)
     left_out = {*situation.passed_over, *situation.excluded, situation.failed, chosen.key}
-    members = {each.key: each for each in (*below, *situation.replicas)}
+    members = {replica.key: replica for replica in (*below, *situation.replicas)}
     searched = tuple(members[key] for key in sorted(members) if key not in left_out)
     known = situation.failed in situation.snapshot.instances
     return Search(situation.primary, known, choice, searched, situation.policy, situation.passed_over)
 
 
-def _despite_veto(situation: Situation, search: Search, vetoed: FailoverPlan) -> FailoverPlan:
+def _despite_veto(situation: Situation, search: Search, vetoed: Plan) -> Plan:
     """Return the plan with a candidate that has no veto of its own; if there is none, the vetoed plan.
 
     Orchestrator promotes no server if the best one is vetoed, although another one may be as good.
     """
     choice, primary = search.choice, situation.primary
     vetoes = {
-        each.key: forbidden
-        for each in (*choice.ordered, *search.members)
-        if (forbidden := own_veto(each, primary, read_from(each, situation.failed), situation.policy)) is not None
+        replica.key: forbidden
+        for replica in (*choice.ordered, *search.members)
+        if (forbidden := own_veto(replica, primary, read_from(replica, situation.failed), situation.policy)) is not None
     }
     refusals = {**vetoes, **choice.refusals}
-    allowed = next((each for each in choice.ordered if each.key not in refusals), None)
+    allowed = next((replica for replica in choice.ordered if replica.key not in refusals), None)
     if allowed is None:
         return replace(vetoed, candidates=choice.instead(None, {**choice.refusals, **vetoes}).candidates)
     among = _search(situation, choice.instead(allowed, refusals), allowed)
-    able = tuple(each for each in among.members if each.key not in vetoes)
+    able = tuple(member for member in among.members if member.key not in vetoes)
     plan = _best(situation, replace(among, members=able))
     return vetoed if plan.chosen is None else plan
 
 
-def _to_target(situation: Situation, search: Search, target: InstanceKey) -> FailoverPlan:
+def _to_target(situation: Situation, search: Search, target: InstanceKey) -> Plan:
     """Plan the promotion of the requested replica; if it cannot be promoted, another one is."""
-    named = next((each for each in situation.replicas if each.key == target), None)
+    named = next((replica for replica in situation.replicas if replica.key == target), None)
     listed = search.choice.candidates
     if named is None:
         reason = f"{target} does not replicate from {situation.failed}"
@@ -178,7 +178,7 @@ def _to_target(situation: Situation, search: Search, target: InstanceKey) -> Fai
     return replace(plan, refusal=PlanRefusal.TARGET_NOT_PROMOTABLE, refusal_reason=reason)
 
 
-def promotion(situation: Situation, promotion_choice: PromotionChoice) -> FailoverPlan:
+def promotion(situation: Situation, promotion_choice: PromotionChoice) -> Plan:
     """Return the plan that promotes the chosen candidate, unless a veto forbids it."""
     field = promotion_choice.choice.field
     loss = expected_loss(situation, promotion_choice.successor, field.holdings if field.by_gtid else None)
@@ -208,21 +208,23 @@ def _veto(situation: Situation, successor: Instance, read_from: InstanceKey, los
     return veto(successor, situation.primary, read_from, loss, situation.policy)
 
 
-def refused(
-    situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str
-) -> FailoverPlan:
+def refused(situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str) -> Plan:
     none_chosen = [
-        replace(each, verdict=CandidateVerdict.ELIGIBLE) if each.verdict is CandidateVerdict.CHOSEN else each
-        for each in candidates
+        replace(candidate, verdict=CandidateVerdict.ELIGIBLE)
+        if candidate.verdict is CandidateVerdict.CHOSEN
+        else candidate
+        for candidate in candidates
     ]
     return situation.plan(
         None, (), _WITHOUT_PROMOTION, candidates=ranked(none_chosen), refusal=refusal, refusal_reason=reason
     )
 
 
-def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate]) -> FailoverPlan:
+def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate]) -> Plan:
     """Return a plan without steps because no replica may be promoted, with the reason for each."""
-    reasons = "; ".join(f"{each.instance}: {each.reason}" for each in candidates) or "it has no known replica"
+    reasons = (
+        "; ".join(f"{candidate.instance}: {candidate.reason}" for candidate in candidates) or "it has no known replica"
+    )
     hints = _hint_at_refused(situation, candidates) + _hint_at_descendants(situation)
     reason = f"no replica may be promoted ({reasons}){hints}"
     return refused(situation, candidates, PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
@@ -230,7 +232,7 @@ def no_candidate(situation: Situation, candidates: Sequence[PromotionCandidate])
 
 def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
     """Return the replicas that only an operator may have promoted, as an addition to a reason; empty = none."""
-    left = ", ".join(str(each.instance) for each in candidates if each.refusal in IF_WANTED)
+    left = ", ".join(str(candidate.instance) for candidate in candidates if candidate.refusal in IF_WANTED)
     if not left or situation.is_forced:
         return ""
     return f"; `primacy failover` promotes {left} anyway; its replication from other sources then stops"
@@ -241,7 +243,7 @@ def _hint_at_descendants(situation: Situation) -> str:
     if situation.is_forced or situation.kind is not RecoveryKind.DEAD_PRIMARY:
         return ""
     descendants = descendants_below(situation.snapshot, dead_between(situation.snapshot, situation.failed))
-    able = ", ".join(str(each.key) for each in descendants if each.reading.last_check_valid)
+    able = ", ".join(str(descendant.key) for descendant in descendants if descendant.reading.last_check_valid)
     if not able:
         return ""
     return (
@@ -251,7 +253,7 @@ def _hint_at_descendants(situation: Situation) -> str:
 
 
 def _candidates(promotion_choice: PromotionChoice, forbidden: Veto | None) -> tuple[PromotionCandidate, ...]:
-    listed = {each.instance: each for each in promotion_choice.choice.candidates}
+    listed = {candidate.instance: candidate for candidate in promotion_choice.choice.candidates}
     successor, interim = promotion_choice.successor.key, promotion_choice.interim
     if promotion_choice.reason:
         entry = listed.get(successor, PromotionCandidate(successor, CandidateVerdict.CHOSEN))
@@ -273,11 +275,11 @@ def _candidates(promotion_choice: PromotionChoice, forbidden: Veto | None) -> tu
 
 
 def other_of_pair(situation: Situation) -> Instance | None:
-    pair = [each for each in situation.replicas if each.key in situation.primary.sources]
+    pair = [replica for replica in situation.replicas if replica.key in situation.primary.sources]
     return pair[0] if pair else None
 
 
-def plan_co_primary(situation: Situation) -> FailoverPlan:
+def plan_co_primary(situation: Situation) -> Plan:
     """Plan the promotion of the other co-primary; of the best replica if it is dead, or policy allows that."""
     other = other_of_pair(situation)
     choice = choose_candidate(situation.primary, situation.replicas, situation.policy, situation.stuck)
@@ -295,7 +297,7 @@ def plan_co_primary(situation: Situation) -> FailoverPlan:
     return promotion(situation, promotion_choice(search, find_replacement(search)))
 
 
-def _to_other(situation: Situation, search: Search, other: Instance) -> FailoverPlan:
+def _to_other(situation: Situation, search: Search, other: Instance) -> Plan:
     banned = why_banned(other, situation.policy)
     obstacle = banned[1] if banned is not None else "" if other.key == search.first.key else search.why_not(other)
     if obstacle:

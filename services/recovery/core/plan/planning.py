@@ -11,35 +11,37 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
-    FailoverPlan,
+    Plan,
     PlanRefusal,
     PromotionCandidate,
     Refusal,
 )
 from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.plan.failover import other_of_pair, plan_co_primary, plan_failover, refused
-from services.recovery.core.plan.positions import channel_from
 from services.recovery.core.plan.relocation import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.plan.returned_server import plan_rejoin, plan_writable
 from services.recovery.core.plan.semi_sync import plan_semi_sync
-from services.recovery.core.plan.situation import Situation, silence
 from services.recovery.core.plan.switchover import plan_forced, plan_switchover
+from services.recovery.core.positions import channel_from
+from services.recovery.core.situation import Situation, silence
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 
-def plan_reconnect(situation: Situation) -> FailoverPlan:
+def plan_reconnect(situation: Situation) -> Plan:
     """Plan to stop and start the IO threads of replicas that report a running connection."""
     source = situation.failed
-    looked = [(each, _why_left_out(each, source)) for each in situation.replicas]
-    entries = tuple(PromotionCandidate.of(each.key, why, "its IO thread reconnects") for each, why in looked)
+    reasons = [(replica, _why_left_out(replica, source)) for replica in situation.replicas]
+    entries = tuple(PromotionCandidate.of(replica.key, why, "its IO thread reconnects") for replica, why in reasons)
     steps = [
-        step_on(each, StepKind.RECONNECT, statements.reconnect(each, source)) for each, why in looked if why is None
+        step_on(replica, StepKind.RECONNECT, sequences.reconnect(replica, source))
+        for replica, why in reasons
+        if why is None
     ]
     if not steps:
         reason = f"no replica of {source} could reconnect without a risk to its relay log"
@@ -58,7 +60,7 @@ def _why_left_out(replica: Instance, source: InstanceKey) -> tuple[Refusal, str]
     return None
 
 
-_PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], FailoverPlan]]] = {
+_PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_PRIMARY: plan_failover,
     RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary,
     RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
@@ -75,7 +77,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], FailoverPlan]]] = {
 }
 
 
-def decide(situation: Situation) -> FailoverPlan:
+def decide(situation: Situation) -> Plan:
     """Return the decision that a procedure needs: what is chosen and why. `dry_run.plan` adds the procedure's steps."""
     return _PLANNERS[situation.kind](situation)
 

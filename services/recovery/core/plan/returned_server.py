@@ -20,25 +20,25 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core import statements
+from services.recovery.core import sequences
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     ExtraTransactions,
-    FailoverPlan,
     Loss,
     LossState,
+    Plan,
     PlanRefusal,
 )
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, PersistReadOnly, SetReadOnly
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.positions import executed, missing, purged
-from services.recovery.core.plan.replicate_from import why_not_replicate_from
-from services.recovery.core.plan.situation import Situation, instance_of, silence
 from services.recovery.core.plan.steps import fence_step
+from services.recovery.core.positions import executed, missing, purged
+from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import RejoinExtra
@@ -51,7 +51,7 @@ from services.shared.topology.sources import upstream_of
 Obstacle = tuple[PlanRefusal, str]
 
 
-def plan_rejoin(situation: Situation) -> FailoverPlan:
+def plan_rejoin(situation: Situation) -> Plan:
     """Plan how an instance becomes a replica of the current primary, the target of the situation."""
     former = situation.primary
     present = instance_of(situation.snapshot, situation.target) if situation.target is not None else None
@@ -92,7 +92,7 @@ def _why_not_now(former: Instance, present: Instance | None, situation: Situatio
     return None
 
 
-def _without_extra(situation: Situation, former: Instance, present: Instance) -> FailoverPlan:
+def _without_extra(situation: Situation, former: Instance, present: Instance) -> Plan:
     gone, has = purged(present), executed(former)
     lacks = missing(gone, has) if gone is not None and has is not None else gone
     if not lacks:
@@ -106,7 +106,7 @@ def _without_extra(situation: Situation, former: Instance, present: Instance) ->
     return refused(situation, (), PlanRefusal.NOWHERE_TO_RELOCATE, reason)
 
 
-def _with_extra(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> FailoverPlan:
+def _with_extra(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> Plan:
     known = situation.extra or ExtraTransactions(unknown=str(extra))
     harmless = type(extra).parse(known.never_acknowledged)
     if isinstance(harmless, MysqlGtidSet):  # Those of others may still arrive: an empty one would take their place.
@@ -135,11 +135,11 @@ def _with_extra(situation: Situation, former: Instance, present: Instance, extra
 
 
 def _attach(former: Instance, present: Instance) -> Step:
-    sent = statements.attach_shown(former, present.key)
+    sent = sequences.attach_shown(former, present.key)
     return step_on(former, StepKind.ATTACH, sent, source=present.key)
 
 
-def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> FailoverPlan:
+def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> Plan:
     if not isinstance(extra, MysqlGtidSet):
         reason = "MariaDB cannot inject empty transactions for the GTIDs of other servers: restore it from a backup"
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
@@ -153,7 +153,7 @@ def _inject(situation: Situation, former: Instance, present: Instance, extra: Gt
     return _of(situation, (inject, attach), proof)
 
 
-def _clone(situation: Situation, former: Instance, present: Instance, given_up: ExtraTransactions) -> FailoverPlan:
+def _clone(situation: Situation, former: Instance, present: Instance, given_up: ExtraTransactions) -> Plan:
     if former.flavor is not Flavor.MYSQL:
         reason = "only MySQL has the clone plugin: restore it from a backup"
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
@@ -162,7 +162,7 @@ def _clone(situation: Situation, former: Instance, present: Instance, given_up: 
         reason = f"no healthy instance with the version of {former.key} ({former.version}) can be the clone donor"
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
     attach = _attach(former, present)
-    clone = step_on(former, StepKind.CLONE, statements.clone(donor.key), source=donor.key)
+    clone = step_on(former, StepKind.CLONE, sequences.clone(donor.key), source=donor.key)
     gone = f"{given_up.never_acknowledged} were never acknowledged; " if given_up.never_acknowledged else ""
     attach = replace(attach, operations=(*attach.operations, PersistReadOnly(False)))
     return _of(
@@ -175,10 +175,10 @@ def _clone(situation: Situation, former: Instance, present: Instance, given_up: 
 def _donor(situation: Situation, former: Instance, present: Instance) -> Instance | None:
     """Return the clone donor: a healthy replica of the current primary, near ones first; else the primary itself."""
     replicas = situation.snapshot.direct_replicas(present.key)
-    fit = [each for each in (*replicas, present) if each.key != former.key and _may_donate(each, former)]
+    fit = [server for server in (*replicas, present) if server.key != former.key and _may_donate(server, former)]
     return min(
         fit,
-        key=lambda each: (each.key == present.key, each.data_center != former.data_center, each.key),
+        key=lambda server: (server.key == present.key, server.data_center != former.data_center, server.key),
         default=None,
     )
 
@@ -188,13 +188,13 @@ def _may_donate(donor: Instance, former: Instance) -> bool:
     return healthy and donor.flavor is former.flavor and donor.version == former.version
 
 
-def _of(situation: Situation, steps: Sequence[Step], proof: str) -> FailoverPlan:
+def _of(situation: Situation, steps: Sequence[Step], proof: str) -> Plan:
     assert situation.target is not None
     loss = Loss(LossState.PROVEN_NONE, proof=proof)
     return situation.plan(situation.target, steps, loss, followers=(situation.failed,))
 
 
-def plan_writable(situation: Situation) -> FailoverPlan:
+def plan_writable(situation: Situation) -> Plan:
     """Plan to make a read-only primary writable, whether it has restarted or not."""
     primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
     setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"
@@ -258,7 +258,11 @@ def recovered_replicas(snapshot: TopologySnapshot, records: Iterable[Record], no
         for key in record.recovery.lost_replicas:
             until = (record.close_time or now) + SETTLED
             settled[key] = max(until, settled.get(key, until))
-    well = (each.key for each in snapshot.instances.values() if in_our_downtime(each) and _is_well(each, snapshot))
+    well = (
+        instance.key
+        for instance in snapshot.instances.values()
+        if in_our_downtime(instance) and _is_well(instance, snapshot)
+    )
     return sorted(key for key in well if now >= settled.get(key, now))
 
 

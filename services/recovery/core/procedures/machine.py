@@ -49,7 +49,6 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.plan.situation import instance_of, is_current
 from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
@@ -62,6 +61,7 @@ from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.situation import instance_of, is_current
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -313,7 +313,7 @@ class RecoveryMachine:
         situation, server, recovery = self.run.situation(), self.run.server(step.instance), self.recovery
 
         # Without GTID, a re-point after a promotion applies the relay log to the common position first.
-        for source in _discarded_relay_logs(step, server) if recovery.landmark is None else ():
+        for source in _discarded_relay_logs(step, server) if recovery.promotion_position is None else ():
             if problem := why_only_copy(server, source, (*situation.cluster, self.run.server(source))):
                 return GuardResult.of(step, PlanRefusal.VETO, problem)
 
@@ -360,7 +360,11 @@ class RecoveryMachine:
         self._start_side_effects()
 
         # The entry is needed for a new intent, and for a position that cannot be determined after the next step.
-        is_covered = not run.has_unwritten_intent and announced and self._written.landmark == self.recovery.landmark
+        is_covered = (
+            not run.has_unwritten_intent
+            and announced
+            and self._written.promotion_position == self.recovery.promotion_position
+        )
         return self._actions(write=not is_covered)
 
     def _actions(self, *, write: bool = True) -> Actions:

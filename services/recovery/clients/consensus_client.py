@@ -1,0 +1,314 @@
+"""Client of the consensus service on this node: journal, directory, lease, policies. Translates its errors."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, Final, NoReturn, TypeVar
+
+import grpc
+from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import registry_pb2
+
+from services.recovery.core.gates.gates import forbidden_by
+from services.recovery.core.lease import LeaseState
+from services.recovery.core.model.errors import (
+    AntiFlapping,
+    PolicyContradiction,
+    RecoveryOpen,
+    RecoveryUnknown,
+    RequestIdReused,
+)
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery, RecoverySelection
+from services.recovery.core.model.step import Step
+from services.recovery.messages.convert import (
+    lease_from_proto,
+    primary_from_proto,
+    record_from_proto,
+    recovery_to_proto,
+    step_record_to_proto,
+    stop_to_proto,
+)
+from services.recovery.ports import JournalRefused, JournalUnavailable, LeaseRefused
+from services.shared.runtime.callers import forwarded_caller
+from services.shared.runtime.errors import (
+    ClusterUnknown,
+    DependencyUnavailable,
+    DomainError,
+    EpochChanged,
+    InstanceUnknown,
+    InvalidField,
+    StaleFencingToken,
+)
+from services.shared.runtime.mapping import duration_to_proto
+from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.trace_context import trace_metadata
+from services.shared.topology.convert import key_to_proto
+from services.shared.topology.key import InstanceKey
+
+T = TypeVar("T")
+
+LEASE: Final = "recovery"
+"""Name of the lease that is required for changes on servers."""
+
+_WRITE_TIMEOUT_S: Final = 2.0
+_USER_TIMEOUT_S: Final = 5.0
+"""Longest wait for the commit of what a user decides."""
+_CHECK_TIMEOUT_S: Final = 0.5
+_HELD: Final = frozenset({pb.KeepAliveResponse.STATE_LIVE, pb.KeepAliveResponse.STATE_DRAINING})
+"""States in which the lease is held. During a leadership transfer only the running step may continue."""
+_PASSING: Final = frozenset({"NOT_LEADER", "NO_LEADER", "OVERLOADED", "OUTCOME_UNKNOWN"})
+_PASSING_CODES: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+"""Temporary errors; the lease limits how long a call is repeated."""
+
+
+class ConsensusClient:
+    """The journal, the directory and the lease of the group, through the local member."""
+
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self.group = pb_grpc.GroupServiceStub(channel)
+        self.registry = pb_grpc.RegistryServiceStub(channel)
+        self.records = pb_grpc.JournalServiceStub(channel)
+        self.leases = pb_grpc.LeaseServiceStub(channel)
+
+    async def register(
+        self, recovery: Recovery, steps: Sequence[Step], block_period: timedelta, policy_revision: int
+    ) -> Record:
+        request = pb.RegisterRecoveryRequest(
+            recovery_id=recovery.recovery_id,
+            fencing_token=recovery.fencing_token,
+            cluster_id=recovery.cluster_id,
+            failed_instance=str(recovery.failed),
+            data=_data(recovery),
+            block_period=duration_to_proto(block_period),
+            steps=[step_record_to_proto(step) for step in steps],
+            automatic=recovery.started_by == AUTOMATIC,
+            policy_revision=policy_revision,
+            expected_epoch=recovery.expected_epoch,
+        )
+        response = await _call(recovery, self.records.RegisterRecovery(request, **_within()))
+        return record_from_proto(response.record)
+
+    async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
+        request = pb.AdoptRecoveryRequest(recovery_id=recovery_id, fencing_token=fencing_token)
+        response = await _call(recovery_id, self.records.AdoptRecovery(request, **_within()))
+        return record_from_proto(response.record)
+
+    async def record(self, recovery: Recovery, steps: Sequence[Step]) -> None:
+        records = [step_record_to_proto(step) for step in steps]
+        request = pb.RecordStepRequest(
+            recovery_id=recovery.recovery_id,
+            fencing_token=recovery.fencing_token,
+            step=records[0],
+            more_steps=records[1:],
+            recovery_data=_data(recovery),
+        )
+        response = await _call(recovery, self.records.RecordStep(request, **_within()))
+        if response.step_count != len(records):  # The member has an older version: an intent would be missing.
+            raise JournalUnavailable(
+                "consensus stored only one of several steps; upgrade all members to the same version"
+            )
+
+    async def close(self, recovery: Recovery) -> Record:
+        request = pb.CloseRecoveryRequest(
+            recovery_id=recovery.recovery_id,
+            fencing_token=recovery.fencing_token,
+            data=_data(recovery),
+            successful=recovery.state.promoted and recovery.counts_as_promotion,
+        )
+        response = await _call(recovery, self.records.CloseRecovery(request, **_within()))
+        return record_from_proto(response.record)
+
+    async def note_stop(self, stop: InterruptedStep) -> None:
+        request = pb.NoteStopRequest(recovery_id=stop.recovery_id, stop=stop_to_proto(stop))
+        await _call(stop.recovery_id, self.records.NoteStop(request, timeout=_WRITE_TIMEOUT_S))
+
+    async def get(self, recovery_id: str) -> Record:
+        request = pb.GetRecordRequest(recovery_id=recovery_id)
+        response = await _call(recovery_id, self.records.GetRecord(request, timeout=_WRITE_TIMEOUT_S))
+        return record_from_proto(response.record)
+
+    async def publish(
+        self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str
+    ) -> PublishedPrimary:
+        request = pb.PublishPrimaryRequest(
+            request_id=request_id,
+            fencing_token=fencing_token,
+            cluster_id=primary.cluster_id,
+            alias=primary.alias,
+            endpoint=key_to_proto(primary.endpoint),
+            server_uuid=primary.server_uuid,
+            recovery_id=recovery_id,
+            replaced_epoch=0 if recovery_id else primary.epoch,
+        )
+        response = await _call(recovery_id, self.registry.PublishPrimary(request, **_within()))
+        return primary_from_proto(response.primary)
+
+    async def begin_downtime(
+        self, request_id: str, instance: InstanceKey, owner: str, reason: str, length: timedelta
+    ) -> None:
+        request = registry_pb2.BeginDowntimeRequest(
+            request_id=request_id,
+            owner=owner,
+            reason=reason,
+            target=registry_pb2.Target(instance=key_to_proto(instance)),
+            duration=duration_to_proto(length),
+            force=True,
+        )
+        call = self.registry.BeginDowntime(request, timeout=_WRITE_TIMEOUT_S, metadata=forwarded_caller())
+        await _call("", call)
+
+    async def end_downtime(self, request_id: str, instance: InstanceKey, owner: str, reason: str) -> None:
+        target = registry_pb2.Target(instance=key_to_proto(instance))
+        request = registry_pb2.EndDowntimeRequest(request_id=request_id, owner=owner, reason=reason, target=target)
+        call = self.registry.EndDowntime(request, timeout=_WRITE_TIMEOUT_S, metadata=forwarded_caller())
+        await _call("", call)
+
+    async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
+        request = pb.AcknowledgeRecoveriesRequest(owner=owner, comment=comment)
+        if which.recovery_id:
+            request.recovery_id = which.recovery_id
+        elif which.cluster_id:
+            request.cluster_id = which.cluster_id
+        elif which.failed is not None:
+            request.failed_instance = str(which.failed)
+        else:
+            request.all = True
+        call = self.records.AcknowledgeRecoveries(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller())
+        return (await _translating_errors(which.recovery_id, call)).count
+
+    async def set_policy(
+        self, request_id: str, policy: registry_pb2.Policy, expire_after: timedelta | None
+    ) -> registry_pb2.Policy:
+        request = registry_pb2.SetPolicyRequest(
+            request_id=request_id,
+            owner=policy.written.owner,
+            reason=policy.written.reason,
+            policy=policy,
+            expire_after=duration_to_proto(expire_after),
+        )
+        call = self.registry.SetPolicy(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller())
+        return (await _translating_errors(request_id, call)).policy
+
+    async def acquire(self, session_id: str) -> LeaseState:
+        """Acquire the lease for a session.
+
+        Raises:
+            LeaseRefused: Another session holds it, this member is not the leader, or there was no answer.
+        """
+        request = pb.AcquireRequest(name=LEASE, session_id=session_id)
+        try:
+            response = await self.leases.Acquire(request, timeout=_WRITE_TIMEOUT_S)
+        except grpc.aio.AioRpcError as error:
+            remote = parse_error(error)
+            raise LeaseRefused(remote.reason or remote.code.name, remote.message) from None
+        return lease_from_proto(response.lease.fencing_token, response.validity)
+
+    def keep_alive(self) -> Any:
+        return self.leases.KeepAlive()
+
+    async def release(self, session_id: str, fencing_token: int) -> None:
+        request = pb.ReleaseRequest(name=LEASE, session_id=session_id, fencing_token=fencing_token)
+        try:
+            await self.leases.Release(request, timeout=_WRITE_TIMEOUT_S)
+        except grpc.aio.AioRpcError as error:
+            raise LeaseRefused(parse_error(error).reason, error.details() or "") from None
+
+
+def checker(channel: grpc.Channel, session_id: str) -> Callable[[int, bool], LeaseState | None]:
+    """Return a function that keeps the lease with a fencing token alive, and returns it; None = lost.
+
+    It blocks, and raises `RpcError`. Its second argument is whether this process is working.
+    """
+    keep_alive = pb_grpc.LeaseServiceStub(channel).KeepAlive
+
+    def state(token: int, able: bool) -> LeaseState | None:
+        call = keep_alive(
+            iter((keep_alive_message(session_id, able=able, fencing_token=token),)), timeout=_CHECK_TIMEOUT_S
+        )
+        try:
+            return lease_told(token, next(call))
+        finally:
+            call.cancel()
+
+    return state
+
+
+def keep_alive_message(session_id: str, *, able: bool, fencing_token: int = 0) -> pb.KeepAliveRequest:
+    """Return a message that keeps the lease with a fencing token, or only says that this process is present (0)."""
+    return pb.KeepAliveRequest(name=LEASE, session_id=session_id, fencing_token=fencing_token, not_ready=not able)
+
+
+def lease_told(token: int, message: pb.KeepAliveResponse) -> LeaseState | None:
+    if message.state not in _HELD:
+        return None
+    draining = message.state == pb.KeepAliveResponse.STATE_DRAINING
+    return replace(lease_from_proto(token, message.validity), draining=draining)
+
+
+def _within() -> dict[str, Any]:
+    """Return the options of a write by a recovery: consensus adds its spans to the trace."""
+    return {"timeout": _WRITE_TIMEOUT_S, "metadata": trace_metadata()}
+
+
+def _data(recovery: Recovery) -> bytes:
+    return recovery_to_proto(recovery, with_steps=False).SerializeToString()
+
+
+async def _call(subject: Recovery | str, call: Awaitable[T]) -> T:
+    try:
+        return await call
+    except grpc.aio.AioRpcError as error:
+        _raise(subject, parse_error(error))
+
+
+def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
+    facts = remote.metadata
+    cluster_id = subject.cluster_id if isinstance(subject, Recovery) else ""
+    recovery_id = subject.recovery_id if isinstance(subject, Recovery) else subject
+    forbidden = forbidden_by(remote.reason, facts)
+    if forbidden is not None:
+        raise forbidden
+    match remote.reason:
+        case "RECOVERY_OPEN":
+            raise RecoveryOpen(facts.get("cluster_id", cluster_id), facts.get("recovery_id", ""))
+        case "EPOCH_CHANGED":
+            raise EpochChanged(int(facts["current"]), int(facts["expected"]))
+        case "ANTI_FLAPPING":
+            raise AntiFlapping(cluster_id)
+        case "STALE_FENCING_TOKEN":
+            raise StaleFencingToken(int(facts.get("newest", 0)), int(facts.get("offered", 0)))
+        case "RECOVERY_UNKNOWN" | "RECOVERY_CLOSED":
+            raise RecoveryUnknown(recovery_id)
+        case reason if reason in _PASSING or remote.code in _PASSING_CODES:
+            raise JournalUnavailable(f"{reason or remote.code.name}: {remote.message}")
+        case reason:
+            raise JournalRefused(f"{reason or remote.code.name}: {remote.message}")
+
+
+async def _translating_errors(subject: str, call: Awaitable[T]) -> T:
+    try:
+        return await call
+    except grpc.aio.AioRpcError as error:
+        raise _as_ours(subject, parse_error(error)) from None
+
+
+def _as_ours(subject: str, remote: RemoteError) -> DomainError:
+    match remote.reason:
+        case "RECOVERY_UNKNOWN":
+            return RecoveryUnknown(subject)
+        case "CONTRADICTION":
+            return PolicyContradiction(remote.message)
+        case "INVALID_FIELD":
+            return InvalidField(remote.metadata.get("field", ""), remote.metadata.get("problem", remote.message))
+        case "INSTANCE_UNKNOWN":
+            return InstanceUnknown(remote.metadata.get("instance", subject))
+        case "CLUSTER_UNKNOWN":
+            return ClusterUnknown(remote.metadata.get("cluster", subject))
+        case "REQUEST_ID_REUSED":
+            return RequestIdReused(subject)
+        case _:
+            return DependencyUnavailable("consensus", remote.message or remote.code.name)

@@ -1,0 +1,318 @@
+"""Calls hooks while the lease is valid; the runner cancels a call when the lease is lost.
+
+A hook is a program, started without a shell, whose whole process group is killed at the timeout; a `HookService` of the
+user; or a URL. Redirects are not followed, because only configured addresses may receive events. Programs receive the
+data of the event as variables.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import http.client
+import os
+import signal
+import socket
+import ssl
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from typing import Final
+from urllib.parse import urlsplit
+
+import grpc
+from google.protobuf.json_format import MessageToJson
+from primacy.recovery.v1 import hook_pb2 as pb
+from primacy.recovery.v1 import hook_pb2_grpc
+
+from services.recovery.core.commands import Command, HookCommand, StepResult
+from services.recovery.core.hooks import (
+    CallService,
+    HookCall,
+    HookOutcome,
+    PostEvent,
+    RunProgram,
+    environment_of,
+    last_lines,
+    substituted,
+)
+from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.model.step import StepState
+from services.recovery.core.trace import trace_headers
+from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
+from services.recovery.ports import CallHook
+from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
+from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.status import transport_message
+
+_OURS: Final = "PRIMACY_"
+
+
+def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
+    facts = call.facts
+    recovery = recovery_to_proto(facts.recovery, with_steps=False)
+    event = pb.HookEvent(
+        point=pb.HookPoint.Value(f"HOOK_POINT_{call.hook.point.name}"),
+        hook=call.hook.name,
+        idempotency_key=call.idempotency_key,
+        attempt=call.attempt,
+        fencing_token=recovery.fencing_token,
+        term=term,
+        node=recovery.node,
+        recovery_id=recovery.recovery_id,
+        kind=recovery.kind,
+        failure_type=facts.failure_type,
+        failure_description=facts.description,
+        instance_type=facts.instance_type,
+        command=facts.command,
+        cluster_id=recovery.cluster_id,
+        cluster_alias=recovery.cluster_alias,
+        cluster_domain=facts.cluster_domain,
+        failed=recovery.failed,
+        replicas=keys_to_proto(facts.replicas),
+        downtimed=facts.downtimed,
+        automatic=facts.automatic,
+        successful=facts.recovery.state.promoted,
+        successor_alias=facts.successor_alias,
+        lost_replicas=recovery.lost_replicas,
+        epoch=recovery.epoch,
+        error=recovery.error,
+    )
+    if recovery.HasField("successor"):
+        event.successor.CopyFrom(recovery.successor)
+    if recovery.HasField("promotion_position"):
+        event.successor_position.CopyFrom(recovery.promotion_position.successor)
+    if recovery.HasField("loss"):
+        event.loss.CopyFrom(recovery.loss)
+    return event
+
+
+def variables_of(call: HookCall, term: int, own: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment variables for a program.
+
+    Args:
+        own: Environment of this process; settings of primacy are removed.
+        more: Variables that its configuration adds.
+    """
+    inherited = {name: value for name, value in own.items() if not name.startswith(_OURS)}
+    variables = {
+        "PRIMACY_HOOK_POINT": call.hook.point.value,
+        "PRIMACY_HOOK": call.hook.name,
+        "PRIMACY_IDEMPOTENCY_KEY": call.idempotency_key,
+        "PRIMACY_ATTEMPT": str(call.attempt),
+        "PRIMACY_TERM": str(term),
+        **{name.upper(): value for name, value in trace_headers(call.facts.recovery).items()},
+    }
+    return {**inherited, **more, **environment_of(call.facts), **variables}
+
+
+_KEPT_BYTES: Final = 8192
+"""Size of the kept output, from its end."""
+_CHUNK: Final = 65536
+
+
+class _Output:
+    """The end of the output of a program and its children, read continuously so that they never block."""
+
+    def __init__(self) -> None:
+        self._reader, self.writer = os.pipe()
+        os.set_blocking(self._reader, False)
+        self._kept = b""
+        asyncio.get_running_loop().add_reader(self._reader, self._read)
+
+    def _read(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while chunk := os.read(self._reader, _CHUNK):
+                self._kept = (self._kept + chunk)[-_KEPT_BYTES:]
+            asyncio.get_running_loop().remove_reader(self._reader)  # All processes have closed it.
+
+    def started(self) -> None:
+        os.close(self.writer)
+
+    def end(self) -> bytes:
+        """Return the kept output; later output of remaining children is not read."""
+        self._read()
+        asyncio.get_running_loop().remove_reader(self._reader)
+        os.close(self._reader)
+        return self._kept
+
+
+async def run_program(argv: Sequence[str], environment: Mapping[str, str], timeout: timedelta) -> HookOutcome:
+    """Run a program until it ends, times out or is cancelled; its process group is killed in the last two cases."""
+    started = time.monotonic()
+    output = _Output()
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *argv,
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=output.writer,
+            stderr=output.writer,
+            env=dict(environment),
+            start_new_session=True,  # It has its own process group, which can be killed as a whole.
+        )
+    except (OSError, ValueError) as error:
+        output.started()
+        output.end()
+        return HookOutcome(False, f"{argv[0]} cannot be started: {error}")
+    output.started()
+    try:
+        async with asyncio.timeout(timeout.total_seconds()):
+            code = await process.wait()
+    except TimeoutError:
+        await _kill(process)
+        return HookOutcome(False, _with_output(f"killed after {timeout.total_seconds():g} s", output.end()))
+    except BaseException:  # Cancelled: the next attempt must not find it running.
+        await _kill(process)
+        output.end()
+        raise
+    elapsed_ms = (time.monotonic() - started) * 1000
+    how = f"exit code {code}" if code >= 0 else f"ended by {signal.Signals(-code).name}"
+    return HookOutcome(code == 0, _with_output(f"{how} after {elapsed_ms:.0f} ms", output.end()))
+
+
+async def _kill(process: asyncio.subprocess.Process) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    await asyncio.shield(process.wait())
+
+
+def _with_output(how: str, output: bytes) -> str:
+    lines = last_lines(output)
+    return f"{how}: {lines}" if lines else how
+
+
+_OPTIONS: Final = (("grpc.enable_retries", 0),)
+
+
+async def call_service(
+    endpoint: str, event: pb.HookEvent, timeout: timedelta, settings: ServiceSettings, trace: Mapping[str, str]
+) -> HookOutcome:
+    """Send an event to a service; return its answer, or an error after the timeout."""
+    started = time.monotonic()
+    async with open_channel(endpoint, settings, _OPTIONS) as channel:
+        stub = hook_pb2_grpc.HookServiceStub(channel)
+        try:
+            answer: pb.RunHookResponse = await stub.RunHook(
+                pb.RunHookRequest(event=event),
+                timeout=timeout.total_seconds(),
+                wait_for_ready=True,
+                metadata=tuple(trace.items()),
+            )
+        except grpc.aio.AioRpcError as error:
+            end_if_cancelled()
+            return HookOutcome(False, last_lines(f"{endpoint}: {transport_message(error)}".encode()))
+    elapsed_ms = (time.monotonic() - started) * 1000
+    return HookOutcome(True, _with_output(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
+
+
+_THREADS: Final = 8
+
+
+class WebPoster:
+    """Posts in its own threads; the connection of an abandoned call is closed, so that its thread ends."""
+
+    def __init__(self) -> None:
+        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="webhook")
+        self._tls = ssl.create_default_context()
+
+    async def post(self, url: str, headers: Mapping[str, str], body: bytes, timeout: timedelta) -> HookOutcome:
+        connection = self._connection(url, timeout)
+        work = asyncio.get_running_loop().run_in_executor(self._threads, _post, connection, url, headers, body)
+        try:
+            async with asyncio.timeout(timeout.total_seconds()):
+                return await asyncio.shield(work)
+        except TimeoutError:
+            return HookOutcome(False, f"{_shown(url)} did not respond within {timeout.total_seconds():g} s")
+        finally:
+            _abort(connection)
+
+    def close(self) -> None:
+        self._threads.shutdown(wait=False, cancel_futures=True)
+
+    def _connection(self, url: str, timeout: timedelta) -> http.client.HTTPConnection:
+        parts = urlsplit(url)
+        assert parts.hostname is not None
+        if parts.scheme == "https":
+            return http.client.HTTPSConnection(
+                parts.hostname, parts.port, timeout=timeout.total_seconds(), context=self._tls
+            )
+        return http.client.HTTPConnection(parts.hostname, parts.port, timeout=timeout.total_seconds())
+
+
+def _post(connection: http.client.HTTPConnection, url: str, headers: Mapping[str, str], body: bytes) -> HookOutcome:
+    started = time.monotonic()
+    parts = urlsplit(url)
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    try:
+        connection.request("POST", target, body, {**headers, "Content-Type": "application/json"})
+        response = connection.getresponse()
+        answer = response.read(_KEPT_BYTES)
+    except (OSError, http.client.HTTPException, ValueError, AttributeError) as error:
+        # AttributeError: the connection was closed during the call because of the timeout.
+        return HookOutcome(False, f"{_shown(url)}: {error or type(error).__name__}")
+    elapsed_ms = (time.monotonic() - started) * 1000
+    how = f"status {response.status} after {elapsed_ms:.0f} ms"
+    return HookOutcome(200 <= response.status < 300, _with_output(how, answer))
+
+
+def _abort(connection: http.client.HTTPConnection) -> None:
+    """Abort the blocked call of a thread; the thread then closes the connection."""
+    if connection.sock is not None:
+        with contextlib.suppress(OSError):
+            connection.sock.shutdown(socket.SHUT_RDWR)
+    connection.close()
+
+
+def _shown(url: str) -> str:
+    """Return a URL without parts that may be secret."""
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+
+
+_KEY_HEADER: Final = "Idempotency-Key"
+
+
+class HookCaller:
+    """Runs steps that are calls of hooks."""
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        term: Callable[[], int],
+        counted: Callable[[CallHook], CallHook] = lambda call: call,
+    ) -> None:
+        """Create the caller; must be called in the event loop."""
+        self.call: Final = counted(self._call)
+        """Calls a hook and returns its result, within the hook's timeout."""
+        self._settings = settings
+        self._term = term
+        self._web = WebPoster()
+
+    async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
+        """Call the hook of a command, unless the lease no longer allows it."""
+        assert isinstance(command, HookCommand)
+        call = command.call
+        await asyncio.sleep(call.hook.pause_before(call.attempt).total_seconds())
+        guard.check(0)
+        outcome = await self.call(call)
+        if outcome.succeeded:
+            return StepResult(command.step.number, StepState.DONE, outcome.text)
+        tries = f"attempt {call.attempt} of {call.hook.most_attempts}: " if call.hook.most_attempts > 1 else ""
+        return StepResult(command.step.number, StepState.FAILED, error=f"{tries}{outcome.text}")
+
+    async def _call(self, call: HookCall) -> HookOutcome:
+        timeout, trace = call.hook.timeout, trace_headers(call.facts.recovery)
+        match call.hook.action:
+            case RunProgram(argv, environment):
+                variables = variables_of(call, self._term(), os.environ, environment)
+                return await run_program(substituted(argv, call.facts), variables, timeout)
+            case CallService(endpoint):
+                return await call_service(endpoint, event_to_proto(call, self._term()), timeout, self._settings, trace)
+            case PostEvent(url, headers):
+                event = event_to_proto(call, self._term())
+                body = MessageToJson(event, preserving_proto_field_name=True, indent=None).encode()
+                return await self._web.post(url, {**headers, **trace, _KEY_HEADER: call.idempotency_key}, body, timeout)
+
+    def close(self) -> None:
+        self._web.close()

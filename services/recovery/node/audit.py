@@ -1,0 +1,95 @@
+"""The audit of steps that an executor had to interrupt.
+
+Such a step ends without a quorum. So it is logged at once, and added to the replicated record as soon as consensus is
+reachable again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final, NoReturn
+
+from services.recovery.core.model.recovery import InterruptedStep
+from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.shared.runtime.errors import DomainError
+
+log = logging.getLogger(__name__)
+
+_MODE: Final = 0o600
+
+
+Audit = Callable[[InterruptedStep], None]
+"""Records an interrupted step; never raises."""
+
+
+def log_stop(stop: InterruptedStep) -> None:
+    facts = {**asdict(stop), "stop_time": stop.stop_time.isoformat(), "outcome_known": stop.outcome_known}
+    log.warning("recovery.step_stopped", extra=facts)
+
+
+class AuditFile:
+    """Logs interrupted steps and appends them to a file, one JSON object per line, durably."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def __call__(self, stop: InterruptedStep) -> None:
+        log_stop(stop)
+        facts = {**asdict(stop), "stop_time": stop.stop_time.isoformat(), "outcome_known": stop.outcome_known}
+        try:
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, _MODE)
+            try:
+                os.write(descriptor, json.dumps(facts, separators=(",", ":")).encode() + b"\n")
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+        except OSError as error:
+            log.error("recovery.audit_not_written", extra={"file": str(self._path), "problem": str(error)})
+
+
+MAX_KEPT: Final = 256
+"""Maximum number of pending entries; beyond that, the oldest are only in the audit."""
+_RETRY_S: Final = 0.5
+
+
+class StopNotes:
+    """An `Audit` that records interrupted steps locally and keeps them until a leader has stored them."""
+
+    def __init__(self, write: Audit, note_stop: Callable[[InterruptedStep], Awaitable[None]]) -> None:
+        """Create the notes; `note_stop` stores a step in its record, and may be called again for the same one."""
+        self._write = write
+        self._note_stop = note_stop
+        self._kept: deque[InterruptedStep] = deque(maxlen=MAX_KEPT)
+        self._has_pending = asyncio.Event()
+
+    def __call__(self, stop: InterruptedStep) -> None:
+        self._write(stop)
+        self._kept.append(stop)
+        self._has_pending.set()
+
+    async def run(self) -> NoReturn:
+        """Send the entries to consensus, oldest first, until cancelled."""
+        while True:
+            await self._has_pending.wait()
+            self._has_pending.clear()
+            while self._kept:
+                await self._record(self._kept[0])
+
+    async def _record(self, stop: InterruptedStep) -> None:
+        try:
+            await self._note_stop(stop)
+        except JournalUnavailable:
+            await asyncio.sleep(_RETRY_S)
+            return
+        except (DomainError, JournalRefused) as refused:
+            facts = {"recovery_id": stop.recovery_id, "step": stop.step, "fencing_token": stop.fencing_token}
+            log.warning("recovery.interruption_not_stored", extra={**facts, "problem": str(refused)})
+        if self._kept and self._kept[0] is stop:  # Otherwise a newer entry has replaced it.
+            self._kept.popleft()

@@ -1,0 +1,334 @@
+"""The current state as this node knows it: topology, findings, recoveries, primaries, the leader. No I/O.
+
+Each part is updated by one stream; a part without any data yet is unknown, and no decision is based on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Final, Generic, TypeVar
+
+from services.recovery.core.gates.attempts import EVERY, RecoveryFilter
+from services.recovery.core.model.errors import RecoveryUnknown
+from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
+from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.safety.loss import with_actual_loss
+from services.shared.registry.items import Registry
+from services.shared.runtime.errors import ClusterUnknown
+from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading_update import ReadingUpdate, renewed
+from services.shared.topology.snapshot import Cluster, SnapshotChanges, TopologySnapshot
+
+T = TypeVar("T")
+
+_EVER: Final = datetime.max.replace(tzinfo=UTC)
+_WHOLE: Final = ""
+"""Key for the versions of all clusters."""
+
+
+@dataclass
+class NodeState:
+    """The newest data of all streams.
+
+    Attributes:
+        registry: The registry: downtimes, maintenance, policies and settings; a new object after every change.
+        publications: Incremented whenever the directory of primaries changes.
+        passed_over: Servers that may be writable although the directory never had them, with the cluster: a recovery
+            may have promoted them before it chose another one or failed; or they were replaced without ever being read.
+        synced: Names of the parts that were received at least once.
+    """
+
+    leadership: ConsensusLeader = field(default_factory=ConsensusLeader)
+    findings: dict[InstanceKey, Finding] = field(default_factory=dict)
+    records: dict[str, Record] = field(default_factory=dict)
+    primaries: dict[str, PublishedPrimary] = field(default_factory=dict)
+    registry: Registry = field(default_factory=Registry)
+    publications: int = 0
+    judgements: int = 0
+    passed_over: set[tuple[str, InstanceKey]] = field(default_factory=set)
+    synced: set[str] = field(default_factory=set)
+    on_begin: Callable[[Record], None] = lambda _: None
+    on_end: Callable[[Record], None] = lambda _: None
+    _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
+    _open: set[str] = field(default_factory=set, repr=False)
+    _versions: Counter[str] = field(default_factory=Counter, repr=False)
+    _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
+
+    @property
+    def snapshot(self) -> TopologySnapshot:
+        return self._topology.snapshot
+
+    @property
+    def ready(self) -> bool:
+        """Whether all data that decisions need was received at least once."""
+        return {"topology", "findings", "records", "primaries", "registry"} <= self.synced
+
+    def holder_of_our_store(self) -> InstanceKey | None:
+        """Return the managed instance that holds the store of the local consensus member; None = none does.
+
+        This member must not lead: a failover of that server would need a decision that depends on the server itself.
+        """
+        uuid = self.leadership.store_server_uuid
+        return min(self.snapshot.with_uuid(uuid), default=None) if uuid else None
+
+    def version_of(self, cluster_id: str) -> tuple[int, int]:
+        """Return a version that increases when an instance of a cluster changes in more than its reading times."""
+        return self._versions[_WHOLE], self._versions[cluster_id]
+
+    def replace_topology(self, snapshot: TopologySnapshot) -> None:
+        self._topology.replace(snapshot)
+        self._versions[_WHOLE] += 1
+        self.synced.add("topology")
+
+    def change_topology(
+        self,
+        revision: int,
+        instances: Iterable[Instance],
+        removed: Collection[InstanceKey],
+        clusters: Iterable[Cluster],
+        removed_clusters: Collection[str],
+    ) -> None:
+        changed = tuple(instances)
+        before = map(self._topology.instance, (*removed, *(instance.key for instance in changed)))
+        self._versions.update({server.cluster_id for server in (*before, *changed) if server is not None})
+        self._topology.change(changed, removed, revision=revision)
+        self._topology.change_clusters(clusters, removed_clusters)
+
+    def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
+        """Update the readings of unchanged instances, and return these; unknown instances are ignored."""
+        known = ((self._topology.instance(update.key), update) for update in renewals)
+        changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
+        self._topology.renew(changed)
+        return changed
+
+    def change_findings(
+        self, changed: Iterable[Finding], ended: Iterable[InstanceKey], *, first: bool
+    ) -> tuple[Finding, ...]:
+        """Apply new findings, all of them if `first`; return those that are new or changed."""
+        self.judgements += 1
+        if first:
+            self.findings.clear()
+            self.synced.add("findings")
+        for key in ended:
+            self.findings.pop(key, None)
+        taken = tuple(changed)
+        for finding in taken:
+            if finding.kind == "NO_PROBLEM":
+                self.findings.pop(finding.instance, None)
+            else:
+                self.findings[finding.instance] = finding
+        return taken
+
+    def change_records(self, records: Iterable[Record], *, first: bool) -> None:
+        """Apply new records, all of them if `first`; an older state of a record never replaces a newer one."""
+        if first:
+            self.records.clear()
+            self._about.clear()
+            self._open.clear()
+            self.passed_over.clear()
+            self.synced.add("records")
+        for record in records:
+            self.note_record(record, stored=first)
+
+    def note_record(self, record: Record, *, stored: bool = False) -> None:
+        """Apply one record, unless a newer state of it is known; `stored`: it may have ended long ago."""
+        known = self.records.get(record.recovery.recovery_id)
+        ends = not record.open and not stored and (known is None or known.open)
+        if known is None or known.log_index <= record.log_index:
+            self.records[record.recovery.recovery_id] = record
+            (self._open.add if record.open else self._open.discard)(record.recovery.recovery_id)
+            for name in _names_in(record.recovery):
+                self._about.setdefault(name, {})[record.recovery.recovery_id] = None
+            if known is None and record.open:
+                self.on_begin(record)
+            if ends:
+                self.on_end(record)
+            if not record.open:
+                self.passed_over.update((record.recovery.cluster_id, key) for key in _unpublished(record.recovery))
+
+    def is_named(self, alias: str, *, other_than: str) -> bool:
+        """Return whether another cluster has an alias, by the registry or the directory."""
+        names = {key: primary.alias for key, primary in self.primaries.items()}
+        names |= {key: entry.alias for key, entry in self.registry.names.items()}
+        return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
+
+    def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
+        """Apply new directory entries; one of an older epoch never replaces a newer one."""
+        if first:
+            self.synced.add("primaries")
+        for primary in primaries:
+            known = self.primaries.get(primary.cluster_id)
+            if known is None or known.epoch <= primary.epoch:
+                self.publications += known != primary
+                self.primaries[primary.cluster_id] = primary
+
+    def change_registry(self, registry: Registry, *, complete: bool) -> None:
+        """Replace the registry data; it must not be used until it is `complete`."""
+        self.registry = registry
+        if complete:
+            self.synced.add("registry")
+        else:
+            self.synced.discard("registry")
+
+    @property
+    def open_count(self) -> int:
+        return len(self._open)
+
+    def open_records(self) -> list[Record]:
+        """Return the recoveries that have not ended, oldest first."""
+        return sorted(
+            (self.records[recovery_id] for recovery_id in self._open),
+            key=lambda record: record.recovery.start_time or _EVER,
+        )
+
+    def open_record(self, cluster_id: str) -> Record | None:
+        about = map(self.records.__getitem__, self._about.get(cluster_id, ()))
+        return next((record for record in about if record.open and record.recovery.cluster_id == cluster_id), None)
+
+    def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[Record, ...]:
+        """Return the records of a cluster, and those that name an instance; there can be thousands."""
+        recovery_ids = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
+        return tuple(map(self.records.__getitem__, recovery_ids))
+
+    def former_primaries(self, cluster_id: str) -> frozenset[InstanceKey] | None:
+        """Return the servers of a cluster that were replaced or passed over; None: the directory does not have it."""
+        published = self.primaries.get(cluster_id)
+        if published is None:
+            return None
+        replaced = (self.snapshot.known_as(former.endpoint) for former in published.former)
+        return frozenset((*replaced, *(key for cluster, key in self.passed_over if cluster == cluster_id)))
+
+    def lasting_alias(self, cluster_id: str, alias: str) -> str:
+        """Return the alias of a cluster for records and the directory.
+
+        An alias that is the endpoint of a server changes with each new primary. The first one is kept here, so that
+        lookups by this alias keep working.
+        """
+        published = self.primaries.get(cluster_id)
+        return published.alias if published is not None and is_endpoint(alias) else alias
+
+    def cluster_of(self, name: str) -> str:
+        """Return the ID of a cluster, given its ID, its exact alias or `host:port` of any member; empty stays empty."""
+        if not name or name in self.snapshot.clusters:
+            return name
+        aliases = {record.recovery.cluster_alias: record.recovery.cluster_id for record in self.records.values()}
+        aliases.update({cluster.alias: cluster.cluster_id for cluster in self.snapshot.clusters.values()})
+        known = {record.recovery.cluster_id for record in self.records.values()}
+        if name in aliases:
+            return aliases[name]
+        cluster_id = name if name in known else cluster_of_member(name, self.snapshot.instances)
+        if cluster_id:
+            return cluster_id
+        raise ClusterUnknown(name)
+
+
+class ClusterCache(Generic[T]):
+    """Results for clusters, which are computed again when the cluster or the registry has changed, or after a while."""
+
+    def __init__(self, node_state: NodeState, longest: timedelta) -> None:
+        self._node_state = node_state
+        self._longest = longest
+        self._kept: dict[str | InstanceKey, tuple[object, tuple[int, int], Registry, datetime, T]] = {}
+
+    def get(self, key: str | InstanceKey, cluster_id: str, basis: object, now: datetime, compute: Callable[[], T]) -> T:
+        """Return the result with this key; `basis` is what it depends on besides the cluster."""
+        registry, version, kept = (
+            self._node_state.registry,
+            self._node_state.version_of(cluster_id),
+            self._kept.get(key),
+        )
+        is_recent = kept is not None and timedelta() <= now - kept[3] < self._longest
+        if kept is None or not is_recent or kept[:2] != (basis, version) or kept[2] is not registry:
+            kept = self._kept[key] = basis, version, registry, now, compute()
+        return kept[4]
+
+    def keep(self, keys: Collection[str | InstanceKey]) -> None:
+        """Drop all other results."""
+        self._kept = {key: kept for key, kept in self._kept.items() if key in keys}
+
+
+def _names_in(recovery: Recovery) -> set[str | InstanceKey]:
+    instances = (recovery.failed, recovery.successor, *(step.instance for step in recovery.steps))
+    return {recovery.cluster_id, *(instance for instance in instances if instance is not None)}
+
+
+def _unpublished(recovery: Recovery) -> tuple[InstanceKey, ...]:
+    """Return servers that may be writable after a recovery although the directory never had them."""
+    never_read = recovery.epoch > 0 and recovery.state.promoted and not recovery.failed_server_uuid
+    return (*recovery.passed_over, recovery.failed) if never_read else recovery.passed_over
+
+
+_PROGRESS_S: Final = 1.0
+"""Interval of the messages that keep a watch without changes alive."""
+_ARRIVAL_S: Final = 1.0
+"""The journal's stream delivers a newly started recovery to every node within this time."""
+
+
+class RecoveryQueries:
+    """Answers queries from the state of this node."""
+
+    def __init__(self, node_state: NodeState) -> None:
+        self._node_state = node_state
+        self._changed = asyncio.Event()
+
+    def note_change(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    def recoveries(self, wanted: RecoveryFilter = EVERY) -> list[Recovery]:
+        """Return the matching recoveries, newest first."""
+        cluster_id = self._node_state.cluster_of(wanted.cluster)
+        records = sorted(self._node_state.records.values(), key=_age, reverse=True)
+        recoveries = (record.recovery for record in records if cluster_id in ("", record.recovery.cluster_id))
+        return [self._corrected(recovery) for recovery in recoveries if wanted.has(recovery)]
+
+    def recovery(self, recovery_id: str) -> Recovery:
+        return self._corrected(self._record(recovery_id).recovery)
+
+    def _corrected(self, recovery: Recovery) -> Recovery:
+        if not (recovery.kind.begins_with_freeze and recovery.epoch):
+            return recovery
+        records = sorted(self._node_state.records_about(recovery.cluster_id, recovery.failed), key=_age)
+        return with_actual_loss(recovery, [record.recovery for record in records])
+
+    async def arrived(self, recovery_id: str) -> None:
+        """Wait up to a second until a recovery is known here: clients query a new one at once, on any node."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_ARRIVAL_S):
+                while recovery_id not in self._node_state.records:
+                    await self._changed.wait()
+
+    async def watch(self, recovery_id: str) -> AsyncIterator[tuple[int, Recovery | None]]:
+        """Yield a recovery with its revision at each change until it has ended; None as a keep-alive."""
+        await self.arrived(recovery_id)
+        seen = -1
+        while True:
+            changed = self._changed
+            record = self._record(recovery_id)
+            if record.log_index > seen or not record.open:
+                seen = record.log_index
+                yield seen, record.recovery
+            if not record.open:
+                return
+            try:
+                async with asyncio.timeout(_PROGRESS_S):
+                    await changed.wait()
+            except TimeoutError:
+                yield seen, None
+
+    def _record(self, recovery_id: str) -> Record:
+        record = self._node_state.records.get(recovery_id)
+        if record is None:
+            raise RecoveryUnknown(recovery_id)
+        return record
+
+
+def _age(record: Record) -> tuple[datetime, str]:
+    earliest = datetime.min.replace(tzinfo=UTC)
+    return record.register_time or record.recovery.start_time or earliest, record.recovery.recovery_id
