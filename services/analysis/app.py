@@ -227,8 +227,11 @@ class AnalysisApp:
     async def _prove(self) -> NoReturn:
         """Once a second, review changed clusters; re-evaluate some of the instances, and correct wrong findings."""
         left: tuple[InstanceKey, ...] = ()
+        pass_time = self._clock()
         while True:
             await asyncio.sleep(FULL_PASS_PERIOD_S)
+            since, pass_time = pass_time, self._clock()
+            self._publish(self._analyst.matured(since, pass_time))
             self._analyst.note_doubts()
             for _ in range(self._analyst.clusters_due):  # Later ones wait for the next pass.
                 self._publish(self._analyst.review(self._clock(), FULL_PASS_SLICE))

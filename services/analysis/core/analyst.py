@@ -13,7 +13,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from services.analysis.core.changelog import Changelog
-from services.analysis.core.description import Explanation, describe, place_of
+from services.analysis.core.description import Explanation, describe, is_pending, place_of
 from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
 from services.analysis.core.kinds import FindingKind, Notice, StructureWarning, severity_of
@@ -122,6 +122,17 @@ class Analyst:
         ends = (self._downtime_ends, self._grace_ends, self._wait_ends)
         moments = (moment for deadlines in ends for moment in deadlines.values())
         return min((*moments, *(() if boundary is None else (boundary,))), default=None)
+
+    def matured(self, since: datetime, now: datetime) -> FindingChanges | None:
+        """Return the findings that have stopped being pending after `since`: watchers must receive them again."""
+        held: Iterable[Reported] = (*self._findings.values(), *self._reviewer.notices.all())
+        return self._changes(
+            {
+                finding.instance
+                for finding in held
+                if is_pending(finding, max(since, finding.detect_time or since)) and not is_pending(finding, now)
+            }
+        )
 
     def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
         touched = self._within(self._registry_view.take(registry, now))

@@ -129,9 +129,8 @@ async def _serve(settings: DiscoverySettings) -> None:
 
 def main() -> int:
     """Probe until the standard input is closed; return the exit code."""
-    signal.signal(
-        signal.SIGINT, signal.SIG_IGN
-    )  # An interrupt from the keyboard is for discovery, which then ends this process.
+    # An interrupt from the keyboard is for discovery, which then ends this process.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     settings = start_service(DiscoverySettings, "discovery")
     tune_for_latency()
     asyncio.run(_serve(settings))

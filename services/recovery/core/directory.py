@@ -64,9 +64,8 @@ def _sole_primaries(snapshot: TopologySnapshot, clusters: Collection[str]) -> It
     for cluster_id in clusters:
         leaders = [member for member in snapshot.members(cluster_id) if _leads(member)]
         if in_one_galera_cluster(leaders):
-            leaders = [
-                min(leaders, key=lambda member: member.key)
-            ]  # Any member is sufficient: the directory has its name.
+            # Any member is sufficient: the directory has its name.
+            leaders = [min(leaders, key=lambda member: member.key)]
         if len(leaders) == 1 and leaders[0].server_uuid and _is_followed(snapshot, leaders[0]):
             yield cluster_id, leaders[0]
 

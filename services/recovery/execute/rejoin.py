@@ -119,7 +119,7 @@ def _is_copy(state: Instance, donor: Instance) -> bool:
 
 def _clone(work: AnyWork, donor: InstanceKey) -> StepResult:
     own = work.settings.connection
-    account = work.credentials.cloning or ReplicationAccount(own.user, own.password)
+    account = work.credentials.cloning or ReplicationAccount(own.user, own.current_password())
     allow_donor, text = work.sql(Clone(donor, account.user))
     work.session.change(allow_donor, work.guard, work.limits.statement)
     work.send_all([operation for operation in work.command.step.operations if not isinstance(operation, Clone)])

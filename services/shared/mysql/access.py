@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
@@ -46,7 +47,7 @@ class MysqlAccess(ServiceSettings):
     mysql_user: str = "primacy"
     """Account on the servers; `docs/install.md` lists its privileges."""
     mysql_password_file: Path | None = None
-    """File with the password; unset: no password."""
+    """File with the password, read at each login; unset: no password."""
     mysql_tls: TlsMode = "off"
     """`required`: connect only with TLS. `preferred`: use TLS if the server offers it, for fleets in which some
     servers lack it; an attacker on the network can then disable it. One TLS context serves all connections."""
@@ -94,9 +95,11 @@ class MysqlAccess(ServiceSettings):
             if self.mysql_tls_cert_file is not None:
                 context.load_cert_chain(self.mysql_tls_cert_file, self.mysql_tls_key_file)
         key_file = self.mysql_server_key_file
+        read_password = None if self.mysql_password_file is None else partial(read_secret, self.mysql_password_file)
         return ConnectionSettings(
             self.mysql_user,
-            "" if self.mysql_password_file is None else read_secret(self.mysql_password_file),
+            "" if read_password is None else read_password(),
+            read_password=read_password,
             tls=context,
             tls_required=self.mysql_tls == "required",
             verified_only=self.gives_password_to_verified_only,

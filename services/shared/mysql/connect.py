@@ -9,7 +9,7 @@ import select
 import socket
 import ssl
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -91,6 +91,7 @@ class ConnectionSettings:
         server_defaults: For operators' statements: use the server's time zone and SQL mode.
         multi_statements: The server accepts several statements in one command, as `ask` and `read_each` send them. Only
             for read-only sessions: elsewhere an injected statement must be refused.
+        read_password: Reads the password again, so that a rotation needs no restart; None: it never changes.
     """
 
     user: str
@@ -107,6 +108,14 @@ class ConnectionSettings:
     statement_limit: timedelta | None = None
     server_defaults: bool = False
     multi_statements: bool = False
+    read_password: Callable[[], str] | None = field(default=None, compare=False)
+
+    def current_password(self) -> str:
+        """Return the password for a new login; the initial one while its file is missing or empty, as in a rewrite."""
+        with suppress(OSError, UnicodeError):
+            if self.read_password is not None:
+                return self.read_password() or self.password
+        return self.password
 
 
 _SET_NAMES: Final = "SET NAMES utf8mb4"
@@ -209,7 +218,7 @@ class MysqlConnection:
             host=self.key.host,
             port=self.key.port,
             user=settings.user,
-            password=settings.password.encode(),
+            password=settings.current_password().encode(),
             charset="utf8mb4",
             connect_timeout=settings.connect_timeout.total_seconds(),
             read_timeout=settings.read_timeout.total_seconds(),

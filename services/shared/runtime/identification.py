@@ -31,9 +31,7 @@ _BY_FAMILY: Final = 20
 _REQUEST: Final = 1
 _HEADER: Final = struct.Struct("=IHHII")  # Length, type, flags, sequence, port.
 _QUESTION: Final = struct.Struct("=BBBBI")  # Family, protocol, extensions, padding, states.
-_SOCKET: Final = struct.Struct(
-    "!HH16s16sI8s"
-)  # Its port, the other port, its address, the other address, interface, cookie.
+_SOCKET: Final = struct.Struct("!HH16s16sI8s")  # Local and remote port, local and remote address, interface, cookie.
 _ANSWER: Final = struct.Struct("=BBBB40x8sIIIII")  # Family, state, …, the socket with its cookie, …, uid, inode.
 _ESTABLISHED: Final = 1
 _NO_COOKIE: Final = b"\xff" * 8

@@ -32,7 +32,16 @@ from tests.support.hostile_server import invented_replicas, uuid_of
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.replication import has_unapplied, is_replicating
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
+from tests.support.recovery.lab_world import (
+    LabWorld,
+    change_account,
+    insert,
+    is_writable,
+    key_of,
+    new_recovery,
+    rows,
+    told,
+)
 from tests.support.small_disk import small_disk
 
 USER: Final = "'primacy'@'%'"
@@ -72,17 +81,6 @@ def newest(recovery: Recovery, kind: StepKind, instance: LabInstance | None = No
     return step
 
 
-async def change_account(instance: LabInstance, statement: str) -> None:
-    """Change an account of one server only, whether it takes writes or not."""
-    before = await instance.variable("super_read_only")
-    await instance.execute(
-        "SET sql_log_bin = 0",
-        "SET GLOBAL super_read_only = OFF",
-        statement,
-        *(("SET GLOBAL super_read_only = ON",) if before == "ON" else ()),
-    )
-
-
 async def replica_refuses_to_change_its_source(node_state: LabWorld, fleet: Fleet, token: int) -> None:
     p, r1, r2 = fleet
     rights = "REPLICATION_SLAVE_ADMIN"
@@ -106,7 +104,7 @@ async def replica_refuses_to_change_its_source(node_state: LabWorld, fleet: Flee
 
 
 async def grant_is_missing_half_way(node_state: LabWorld, fleet: Fleet, token: int) -> None:
-    p, r1, _ = fleet
+    _, r1, r2 = fleet
     rights = "SYSTEM_VARIABLES_ADMIN"
 
     async def revoke() -> None:
@@ -116,14 +114,11 @@ async def grant_is_missing_half_way(node_state: LabWorld, fleet: Fleet, token: i
     node_state.before[StepKind.PROMOTE] = revoke
     finished = await node_state.execute(failover(node_state, token))
     await change_account(r1, f"GRANT {rights} ON *.* TO {USER}")
-    assert finished.state is RecoveryState.FAILED, finished
-    assert "could not be promoted: SET GLOBAL read_only = OFF: " in finished.error
-    assert finished.error.endswith("all changes were rolled back")
-    promote = newest(finished, StepKind.PROMOTE)
+    assert finished.successor == key_of(r2), told(finished)
+    promote = newest(finished, StepKind.PROMOTE, r1)
+    assert promote.error.startswith("SET GLOBAL read_only = OFF: ")
     assert promote.remaining_statements == promote.statements, "nothing was done"
-    assert await is_writable(p), "it was alive, and takes writes again"
-    for replica in fleet.replicas:
-        await eventually(lambda replica=replica: is_replicating(replica), within=20)  # type: ignore[misc]
+    assert [server.name for server in fleet if await is_writable(server)] == ["r2"]
 
 
 async def primary_lives_and_refuses_our_account(node_state: LabWorld, fleet: Fleet, token: int) -> None:
@@ -134,7 +129,7 @@ async def primary_lives_and_refuses_our_account(node_state: LabWorld, fleet: Fle
     finished = await node_state.execute(failover(node_state, token))
     await change_account(p, f"ALTER USER {USER} ACCOUNT UNLOCK")
     assert finished.state is RecoveryState.FAILED, finished
-    assert "two servers would be writable" in finished.error
+    assert "two servers could accept writes" in finished.error
     assert [each.name for each in fleet if await is_writable(each)] == ["p"]
     for replica in fleet.replicas:
         await eventually(partial(is_replicating, replica), within=20)
@@ -244,8 +239,8 @@ async def candidate_hangs_in_the_middle_of_its_promotion(node_state: LabWorld, f
     r1.resume()
     assert finished.state is RecoveryState.FAILED, finished
     assert newest(finished, StepKind.PROMOTE).state is StepState.UNKNOWN
-    assert "the promotion may have happened: check which server is writable" in finished.error
-    assert any(f"on {key_of(r2)}: START REPLICA" in each for each in finished.steps[-1].remaining_statements)
+    assert f"{key_of(r1)} may have been promoted: check which server is writable" in finished.error
+    assert newest(finished, StepKind.RESTORE, r2).state is StepState.DONE
     assert not await is_writable(r2)
 
 

@@ -59,7 +59,8 @@ async def test_hung_primary_is_replaced_and_fenced_when_it_wakes_up(tmp_path: Pa
             recovery = await eventually(lambda: one_closed(suite.node(1)), within=30, message=suite.logs)
             assert recovery is not None
             assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-            assert recovery.loss.state == pb.Loss.STATE_PROVEN_NONE, MessageToJson(recovery)
+            # It can wake up, and acknowledge commits once its semi-sync timeout has passed.
+            assert recovery.loss.state == pb.Loss.STATE_UNKNOWN, MessageToJson(recovery)
             successor = fleet["r1"] if recovery.successor == endpoint(fleet["r1"]) else fleet["r2"]
             assert [row["id"] for row in await successor.query("SELECT id FROM app.writes")] == [1]
             fleet["p"].resume()

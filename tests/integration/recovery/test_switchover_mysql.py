@@ -105,7 +105,7 @@ async def long_transaction(node_state: LabWorld, fleet: Fleet) -> None:
     finished = await node_state.switch_over(Terms(key_of(fleet["r1"])))
     assert finished.state is RecoveryState.FAILED
     assert "has been changing data for" in finished.error
-    assert {step.kind for step in finished.steps} == {StepKind.PREFLIGHT, StepKind.CHOOSE}
+    assert {step.kind for step in finished.steps} == {StepKind.PREFLIGHT}
     with writing.cursor() as cursor:
         cursor.execute("ROLLBACK")
     writing.close()

@@ -12,7 +12,7 @@ from services.recovery.core.model.step import RecoveryState, StepKind
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.lab.replication import is_replicating, switch_gtid_off
-from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
+from tests.support.recovery.lab_world import LabWorld, change_account, insert, is_writable, key_of, rows, told
 
 
 @pytest.mark.timeout(180)
@@ -80,18 +80,38 @@ async def test_target_whose_applier_was_stopped_to_tell_where_it_is_goes_on_when
         node_state = await LabWorld.of(fleet)
 
         async def spoil() -> None:
-            await r1.execute("SET GLOBAL read_only = OFF")  # Then where its log ends tells nothing.
             await p.execute("SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (2)")
             await p.execute("SET GLOBAL super_read_only = ON")
 
+        async def revoke() -> None:
+            await change_account(r1, "REVOKE SYSTEM_VARIABLES_ADMIN ON *.* FROM primacy")
+            node_state.executor.release([key_of(r1)])
+
         try:
-            node_state.after[StepKind.BLOCK] = spoil
+            node_state.after[StepKind.BLOCK], node_state.before[StepKind.PROMOTE] = spoil, revoke
             finished = await node_state.switch_over(Terms(key_of(r1)))
             assert finished.state is RecoveryState.FAILED, finished
-            assert "it is writable" in finished.error, finished.error
             assert await is_writable(p)
             await insert(p, 3)
             await eventually(lambda: has(r1, 3), within=10)
+        finally:
+            node_state.executor.stop()
+
+
+@pytest.mark.mysql
+async def test_rollback_keeps_the_primary_read_only_beside_a_target_that_an_operator_made_writable() -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1")
+        p, r1 = fleet
+        await insert(p, 1)
+        await switch_gtid_off(*fleet)
+        node_state = await LabWorld.of(fleet)
+        try:
+            node_state.after[StepKind.BLOCK] = lambda: r1.execute("SET GLOBAL read_only = OFF")
+            finished = await node_state.switch_over(Terms(key_of(r1)))
+            assert finished.state is RecoveryState.FAILED, finished
+            assert "two servers could accept writes" in finished.error
+            assert not await is_writable(p)
         finally:
             node_state.executor.stop()
 

@@ -18,14 +18,6 @@ from tests.support.sites.node import Api, NodeUnavailable
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 
 
-class KnownFault(Exception):
-    """The only expected failure: a lab that does not work must not count as one."""
-
-
-def known_fault(reason: str) -> pytest.MarkDecorator:
-    return pytest.mark.xfail(reason=reason, raises=KnownFault, strict=True)
-
-
 async def first_failover(sites: Sites) -> recovery_pb2.Recovery:
     async def ended() -> list[recovery_pb2.Recovery]:
         return [
@@ -47,7 +39,6 @@ async def test_claims_hold_through_consecutive_failovers() -> None:
         assert outcome.promotion_count, outcome.report
 
 
-@known_fault("a primary that is cut off acknowledges writes after the semi-sync timeout, under 'loss none, proven'")
 async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
     async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT)) as sites:
         old_primary = await sites.primary()
@@ -64,11 +55,10 @@ async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() ->
                 within=90,
             )
             lost = acknowledged - await (await sites.primary()).rows()
-    if lost and recovery.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE:
-        raise KnownFault(f"{len(lost)} writes are lost: {recovery.loss.proof}")
+    assert lost
+    assert recovery.loss.state == recovery_pb2.Loss.STATE_UNKNOWN, recovery.loss
 
 
-@known_fault("the automatic failover promotes a second replica beside one that was promoted by SQL")
 async def test_replica_promoted_by_hand_stays_the_only_writer() -> None:
     async with deploy(Layout("asynchronous")) as sites:
         primary, promoted, sibling = sites.servers
@@ -81,11 +71,9 @@ async def test_replica_promoted_by_hand_stays_the_only_writer() -> None:
         await sites.require("setting set recoveries on --reason test")
         with contextlib.suppress(AssertionError):  # Starting no failover is correct too.
             await first_failover(sites)
-        if await sibling.variable("read_only") == "0":
-            raise KnownFault(f"{sibling} was promoted beside {promoted}")
+        assert [await server.variable("read_only") for server in (promoted, sibling)] == ["0", "1"]
 
 
-@known_fault("recovery does not read its password file again: the cluster is healthy, and every failover is denied")
 async def test_failover_works_after_the_password_of_recovery_was_rotated() -> None:
     async with deploy(Layout("pair", "p@dc1 -> r1@dc2")) as sites:
         primary, replica = sites.servers
@@ -97,6 +85,4 @@ async def test_failover_works_after_the_password_of_recovery_was_rotated() -> No
         await sites.require("status")
         await primary.kill()
         recovery = await first_failover(sites)
-    if "Access denied" in str(recovery):
-        raise KnownFault(recovery.error)
-    assert recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED
+    assert recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED, recovery

@@ -82,7 +82,12 @@ async def _semi_sync(instance: LabInstance) -> SemiSync:
 
 
 async def _settings(instance: LabInstance) -> ServerSettings | None:
-    return server_settings({}, await instance.query(SELECT_IDLE_EVENTS)) if instance.running else None
+    if not instance.running:
+        return None
+    durability = {
+        name: str(await instance.variable(name)) for name in ("sync_binlog", "innodb_flush_log_at_trx_commit")
+    }
+    return server_settings(durability, await instance.query(SELECT_IDLE_EVENTS))
 
 
 async def snapshot_of(
@@ -326,3 +331,14 @@ class Meddler:
         if happens is not None:
             await happens()
         return result
+
+
+async def change_account(instance: LabInstance, statement: str) -> None:
+    """Change an account of one server only, whether it takes writes or not."""
+    before = await instance.variable("super_read_only")
+    await instance.execute(
+        "SET sql_log_bin = 0",
+        "SET GLOBAL super_read_only = OFF",
+        statement,
+        *(("SET GLOBAL super_read_only = ON",) if before == "ON" else ()),
+    )

@@ -185,6 +185,18 @@ async def test_every_watcher_gets_every_change(desk: Desk) -> None:
         assert await anext(one) == await anext(other) != FindingChanges(0)
 
 
+async def test_finding_is_sent_again_when_it_stops_being_pending(desk: Desk) -> None:
+    await desk.hears(DEAD, K.DEAD_PRIMARY)
+    async with aclosing(desk.app.watch_findings()) as stream, asyncio.timeout(20):
+        while await anext(stream) is not None:
+            pass
+        assert not desk.app.count_alarms()
+        desk.now += timedelta(minutes=1)
+        while (changes := await anext(stream)) is None:
+            pass
+    assert K.DEAD_PRIMARY in [finding.kind for finding in changes.changed]
+
+
 async def test_a_slow_reader_is_dropped_and_others_are_not() -> None:
     desk = Desk(watcher_limit=2)
     running = asyncio.create_task(desk.app.run())

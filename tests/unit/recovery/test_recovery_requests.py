@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.model.errors import PlanRefused, RecoveryOpen, RecoveryUnknown, TooLateToCancel
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.plan import PlanRefusal
-from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.recovery import Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NotLeader
 from services.shared.topology.channel import ThreadState
@@ -63,6 +63,16 @@ async def test_request_that_cannot_be_met_is_refused_before_anything_begins() ->
         assert plan.chosen == key("a"), "any node plans"
         assert node.executor.commands == []
         assert node.consensus.records == {}
+
+
+async def test_request_promotes_only_the_target_that_the_caller_saw() -> None:
+    terms, kind = Terms(choose_target=True), RecoveryKind.SWITCHOVER
+    async with running(Node(healthy())) as node:
+        with pytest.raises(PlanRefused, match="the plan has changed"):
+            await node.app.requests.start_on("shop", kind, terms, "", "ada", Precondition(None, key("forgotten")))
+        assert node.executor.commands == []
+        await node.app.requests.start_on("shop", kind, terms, "", "ada", Precondition(None, key("b")))
+        assert (await node.closed()).successor == key("b")
 
 
 async def test_forced_takeover_is_refused_when_another_one_would_be_promoted() -> None:

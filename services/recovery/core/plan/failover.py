@@ -72,7 +72,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
     writers = [
         server
         for server in situation.cluster
-        if server.takes_writes and server.key not in (primary.key, *primary.sources, *situation.excluded)
+        if server.writable and server.key not in (primary.key, *primary.sources, *situation.excluded)
         if server.sources in ((), (primary.key,))
         and (situation.acts_as_primary(server) or has_own_transactions(server, primary))
     ]
@@ -262,8 +262,7 @@ def _candidates(promotion_choice: PromotionChoice, forbidden: Veto | None) -> tu
         )
     if interim is not None:
         feeds = listed[interim.key]
-        own = feeds.reason.removesuffix("; another replica is preferred")
-        reason = f"{own}; {successor} catches up from it and is promoted instead"
+        reason = f"{feeds.reason}; {successor} catches up from it and is promoted instead"
         listed[interim.key] = replace(feeds, reason=reason)
     for key, source in promotion_choice.sources.items():
         if source != successor:

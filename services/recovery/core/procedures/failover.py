@@ -167,9 +167,8 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
             failures[first.key] = f"it did not apply its relay log: {drained.error}"
             return None
         if isinstance(drained, ApplierResult) and drained.promotion_position is not None:
-            run.update(
-                promotion_position=drained.promotion_position
-            )  # Once the server is writable, this position cannot be determined.
+            # Once the server is writable, this position cannot be determined.
+            run.update(promotion_position=drained.promotion_position)
         if fetch is not None and not (yield from execute(fetch)).done:
             setbacks.passed_over.add(successor.key)
             return None

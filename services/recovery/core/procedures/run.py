@@ -123,11 +123,7 @@ class Run:
     def was_promoted(self, server: Instance) -> bool:
         """Return whether a promotion without an answer has taken effect; a restart can make a server writable, too."""
         has_restarted = server.uptime is None or server.uptime < self.now - (self.recovery.start_time or self.now)
-        return (
-            server.takes_writes
-            and server.key in self.recovery.maybe_promoted
-            and not (has_restarted and server.sources)
-        )
+        return server.writable and server.key in self.recovery.maybe_promoted and not (has_restarted and server.sources)
 
     def situation(self, **facts: Any) -> Situation:
         """Return the input of plans and guards; `facts` are further fields."""
