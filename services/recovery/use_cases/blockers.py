@@ -138,7 +138,7 @@ class Blockers:
 def _plan_or_refusal(situation: Situation) -> Plan:
     """Return the plan of a recovery, or a refusal after an error: data of one server must not stop other recoveries."""
     try:
-        return plan(situation)
+        return plan(situation, until_writable=True)
     except Exception as error:
         log.exception("recovery.not_planned", extra={"cluster": situation.cluster_id, "failed": str(situation.failed)})
         reason = f"an internal error prevents a plan: {type(error).__name__}, see the log of recovery"

@@ -37,8 +37,12 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-def plan(situation: Situation, side_effects: SideEffects = NO_SIDE_EFFECTS) -> Plan:
-    """Return what a recovery would do now, or why it would be refused."""
+def plan(situation: Situation, side_effects: SideEffects = NO_SIDE_EFFECTS, *, until_writable: bool = False) -> Plan:
+    """Return what a recovery would do now, or why it would be refused.
+
+    Args:
+        until_writable: Return the decision as soon as a promotion has passed the guards; nothing later can refuse it.
+    """
     if situation.kind is RecoveryKind.TOPOLOGY_CHANGE:
         reason = "topology changes are planned by TopologyService, for example with `primacy relocate --plan`"
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
@@ -51,7 +55,10 @@ def plan(situation: Situation, side_effects: SideEffects = NO_SIDE_EFFECTS) -> P
     while commands:
         command = commands.popleft()
         machine.observe([model.server(server.key) for server in machine.to_read(command.step)], snapshot, now)
-        actions = machine.ended(machine.objection(command.step) or model.execute(command), snapshot, now)
+        result = machine.objection(command.step) or model.execute(command)
+        if until_writable and isinstance(result, PromoteResult) and machine.run.plan is not None:
+            return machine.run.plan
+        actions = machine.ended(result, snapshot, now)
         commands.extend(actions.commands if actions else ())
 
     run, recovery = machine.run, machine.recovery

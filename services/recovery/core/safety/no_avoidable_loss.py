@@ -70,6 +70,8 @@ def _lacking(target: Instance, holder: Instance, primary: Instance, cluster: Seq
     if not isinstance(has, MysqlGtidSet) or not isinstance(everything, MysqlGtidSet):
         return None
     lacking = everything.subtract(has)
+    if not lacking:
+        return lacking
     # Discovery reports the transactions that a primary lost in a crash as errant, so their UUID decides.
     certain = lacking.only_uuids(filter(None, [primary.server_uuid]))
     is_replica = primary.key in holder.sources
