@@ -222,6 +222,14 @@ class Checker:
         history.lost_rows.update(write.row for write in lost)
         self.outcome.lost_count += len(lost)
         promotions = sorted(history.promotions, key=lambda promotion: promotion.end_time)
+        # Rows on a writer that a critical finding names are not lost silently: an operator decides about them.
+        findings = await self._sites.call(Api.findings) if lost and self._manual else ()
+        rivals = {
+            endpoint_text(finding.instance)
+            for finding in findings
+            if finding.kind == analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER
+        }
+        lost = [write for write in lost if write.server not in rivals]
         for violation, evidence in judge_loss(lost, promotions, history.restarts).items():
             self.outcome.violate(violation, evidence)
         count = sum(

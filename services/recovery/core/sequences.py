@@ -84,7 +84,10 @@ def detach(instance: Instance, source: InstanceKey) -> tuple[StopReplica, Change
 
 
 def stop_receiving(instance: Instance, source: InstanceKey) -> Operations:
-    """Return the operations that stop a replica from receiving; its relay logs are kept, and applied if possible."""
+    """Return the operations that stop a replica from receiving; its relay log is kept, and applied if possible.
+
+    The applier must keep running: with GTID, MariaDB deletes the relay log when a thread starts while both are stopped.
+    """
     return (StopReplica(Threads.IO, _channel_name(instance, source)),)
 
 
@@ -95,17 +98,6 @@ def stop_applying(instance: Instance, source: InstanceKey) -> StopReplica:
 def apply_received(instance: Instance, source: InstanceKey) -> Operations:
     """Return the operations that make a replica apply its relay log without receiving more."""
     return (StartReplica(Threads.SQL, _channel_name(instance, source)),)
-
-
-def freeze(instance: Instance, source: InstanceKey) -> Operations:
-    """Return the operations that stop a replica from receiving, so that its position no longer changes.
-
-    MariaDB deletes unapplied relay logs when its IO thread starts again with GTID positioning: there the applier
-    finishes first, and then both threads are stopped.
-    """
-    by_position = any(channel.source == source and not channel.gtid_positioning for channel in instance.channels)
-    threads = Threads.BOTH if dialect_of(instance).mariadb and not by_position else Threads.IO
-    return (StopReplica(threads, _channel_name(instance, source)),)
 
 
 def resume_replication(instance: Instance, source: InstanceKey) -> Operations:

@@ -175,18 +175,11 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         return elsewhere
     if by_position(work.instance, source):
         return _freeze_by_position(work, source)
-    if not work.session.dialect.mariadb:
-        return _freeze(work, work.instance, "received")
-    state = work.read()
-    # Its applier finishes before everything is stopped: a later start of the IO thread deletes the relay logs.
-    if not _apply_within(work, state, work.limits.freeze):
+    # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail.
+    if work.session.dialect.mariadb and not _apply_within(work, work.read(), work.limits.freeze):
         return work.done("still applying: its IO thread was not stopped", reading=work.read())
-    return _freeze(work, state, "received and applied")
-
-
-def _freeze(work: Work[FreezeCommand], state: Instance, did: str) -> StepResult:
-    source, state = work.command.source, _stopped(work, state)
-    return work.done(f"{did} {_shown(received(state, source))}{_still(state, source)}", reading=state)
+    state = _stopped(work, work.instance)
+    return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
 
 
 def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey) -> StepResult:
@@ -203,7 +196,7 @@ def _stopped(work: Work[FreezeCommand], state: Instance) -> Instance:
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
-    (stop,) = sequences.freeze(state, source)
+    (stop,) = sequences.stop_receiving(state, source)
     for _ in range(_STOPS):
         with work.attempt(stop):
             ended = work.send_or_leave(stop)

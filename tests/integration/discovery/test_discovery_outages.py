@@ -89,7 +89,9 @@ async def test_killed_probe_session_is_no_outage(lab: Lab, start_discovery: Star
     await tree_known(discovery, fleet)
     async with Watch(discovery) as watch:
         before = watch[fleet["p"].endpoint].reading.last_seen_time
-        for row in await fleet["p"].query("SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy'"):
+        for row in await fleet["p"].query(
+            "SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy_reader'"
+        ):
             await fleet["p"].execute(f"KILL {row['ID']}", account=fleet.credentials.root)
         await eventually(lambda: watch[fleet["p"].endpoint].reading.last_seen_time != before, within=2)
         assert watch[fleet["p"].endpoint].reading.last_check_valid

@@ -183,7 +183,7 @@ async def test_each_server_is_read_over_one_kept_connection(lab: Lab, start_disc
     fleet = await lab.deploy("p -> r1")
     discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint], POLL="100ms")
     await tree_known(discovery, fleet)
-    sessions = "SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy'"
+    sessions = "SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy_reader'"
 
     async def ids() -> list[Any]:
         return [await fleet[name].query(sessions) for name in ("p", "r1")]

@@ -171,6 +171,20 @@ async def test_preferred_replica_catches_up_from_the_one_that_has_most(deploy: D
     await eventually(lambda: _has(fleet["r1"], [1, 2, 3]), within=10)
 
 
+@pytest.mark.mariadb
+async def test_frozen_replica_keeps_its_applier_and_so_its_relay_log(deploy: Deploy) -> None:
+    world = await deploy("p -> r1", flavor=Flavor.MARIADB)
+    threads = []
+
+    async def read_threads() -> None:
+        (status,) = await world.fleet["r1"].query("SHOW SLAVE STATUS")
+        threads.append((status["Slave_IO_Running"], status["Slave_SQL_Running"]))
+
+    world.before[StepKind.PROMOTE] = read_threads
+    assert (await world.recover()).state is RecoveryState.SUCCEEDED
+    assert threads == [("No", "Yes")]
+
+
 async def _has(instance: LabInstance, numbers: list[int]) -> bool:
     return await rows(instance) == numbers
 

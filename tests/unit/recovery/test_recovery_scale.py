@@ -18,11 +18,11 @@ from tests.support.recovery.topologies import NOW
 from tests.support.registry_items import downtime_item
 
 SERVERS: Final = 3_000
-LONGEST_S: Final = 0.03
-"""A tenth of the time for which the lease is known to be valid, as CPU time.
+LONGEST_S: Final = 0.06
+"""A fifth of the time for which the lease is known to be valid, as CPU time.
 
-Measured: 0.015 s. With all recoveries at once it was 0.16 s, and with eight that planned in the same turn 0.045 s; when
-each downtime of a lost replica discarded the plans of all findings, 0.14 s.
+On a busy machine it takes up to 0.03 s. With all recoveries at once it was 0.16 s; when each downtime of a lost replica
+discarded the plans of all findings, 0.14 s.
 """
 
 

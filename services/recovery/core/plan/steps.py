@@ -141,7 +141,7 @@ def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Ste
 
 def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:
     source = read_from(replica, failed)
-    operations = sequences.freeze(replica, source)
+    operations = sequences.stop_receiving(replica, source)
     return step_on(replica, StepKind.FREEZE, operations, reversible=True, source=None if source == failed else source)
 
 
