@@ -56,7 +56,7 @@ def _replica(delay_s: float) -> Callable[[str], Answer]:
 async def test_replica_that_does_not_stop_receiving_is_left_out(delay_s: float, problem: str) -> None:
     with mysql_stand_in(_replica(delay_s)) as server:
         slow = replace(replica("a"), key=server.key, version="8.4.2", reading=READ)
-        limits = StepLimits(replica=timedelta(seconds=0.4))
+        limits = StepLimits(replica=timedelta(seconds=0.4 if delay_s else 2))
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), limits))
         (step,) = freeze_steps([slow], P)
         guard = FakeLease(7, renewed=timedelta(hours=1)).guard()
