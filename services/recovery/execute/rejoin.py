@@ -16,7 +16,7 @@ from services.recovery.execute.queries import ReplicationAccount, read_server
 from services.recovery.execute.replicas import await_connected
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
-from services.recovery.execute.switchover import copied_channel
+from services.recovery.execute.switchover import copied_channel, release_as_replica
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.dialect import Statement
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
@@ -40,24 +40,32 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if state.read_only is not True:
         return work.failed("it is writable")
     disable_wait(work)
-    after = work.command.step.operations_of(PersistReadOnly)
+    after, kept_out = work.command.step.operations_of(PersistReadOnly), ""
     if not any(channel.source == source and channel.replicating for channel in state.channels):
-        _set_source(work, state, source, after)
+        start = _set_source(work, state, source, after)
+        if work.session.dialect.mariadb:  # Starting its applier lifts the fence for privileged clients.
+            kept_out = release_as_replica(work, start)
+        else:
+            work.send_all(start, after)
     work.send_all(after)
-    return await_connected(work, source, None)
+    result = await_connected(work, source, None)
+    return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 
-def _set_source(work: Work[AttachCommand], state: Instance, source: InstanceKey, after: Operations) -> None:
-    """Configure and start the channel of an instance; `after`: the operations that follow."""
+def _set_source(work: Work[AttachCommand], state: Instance, source: InstanceKey, after: Operations) -> Operations:
+    """Configure the channel of an instance, and return its start; `after`: the operations that follow that."""
     if state.channels:
         by_gtid = replace(state, channels=tuple(replace(channel, gtid_positioning=True) for channel in state.channels))
-        work.send_all(sequences.repoint(by_gtid, state.channels[0].source, source), after)
-        return
+        stop, change, start = sequences.repoint(by_gtid, state.channels[0].source, source)
+        work.send_all((stop, change), (start, *after))
+        return (start,)
     like, account = _channel_like(work, source)
     if like is None or account is None:
         problem = "no channel or replication account to copy is known: set replication_user or credentials_query"
         raise StepFailed(problem, work.command.step.operations)
-    work.send_all(sequences.attach(state, source, like), after, account.password)
+    change, start = sequences.attach(state, source, like)
+    work.send_all((change,), (start, *after), account.password)
+    return (start,)
 
 
 def _channel_like(

@@ -199,7 +199,7 @@ def fence_former(work: Work[FenceCommand]) -> StepResult:
     in_hurry = work.command.urgent or state is None or not state.replicating
     if in_hurry or state is None or not work.session.dialect.mariadb:
         return result
-    return replace(result, outcome=f"{result.outcome}{_unblock(work)}")
+    return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
 
 
 def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
@@ -209,17 +209,17 @@ def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
     if channel is None:
         work.send(SetReadLock(False))  # Its channel is configured now; the server refuses this under the lock.
         return _lock_out_on_failure(work, lambda: repoint(work))
-    kept_out = _unblock(work, (StartReplica(),))
+    kept_out = release_as_replica(work, (StartReplica(),))
     result = _lock_out_on_failure(work, lambda: await_connected(work, successor, channel))
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 
 def unblock(work: AnyWork, outcome: str) -> StepResult:
     """Release the lock on an old primary whose replication is started by others; return a successful result."""
-    return work.done(f"{outcome}{_unblock(work)}")
+    return work.done(f"{outcome}{release_as_replica(work)}")
 
 
-def _unblock(work: AnyWork, start: Operations = ()) -> str:
+def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
     """Release the lock on a server that becomes a replica, and keep out clients that still write to it.
 
     Return an addition to the outcome.

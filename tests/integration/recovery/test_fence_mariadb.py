@@ -120,5 +120,25 @@ async def test_executor_counts_a_read_only_writer_only_until_it_is_fenced() -> N
             world.executor.stop()
 
 
+@pytest.mark.mariadb
+async def test_rejoin_keeps_out_privileged_clients_that_still_try_to_write() -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+        world = await LabWorld.of(fleet)
+        p, r1 = fleet
+        try:
+            await r1.execute("STOP SLAVE", "RESET SLAVE ALL", "SET GLOBAL read_only = 0")
+            await world.look()
+            await world.execute(former(p, r1))
+            with writers(p) as applications:
+                finished = await world.execute(former(p, r1, RecoveryKind.REJOIN))
+                assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+                await insert(r1, 1)
+                await eventually(lambda: has(p, [1]), within=10)
+            assert not any(application.count for application in applications)
+        finally:
+            world.executor.stop()
+
+
 async def has(instance: LabInstance, numbers: list[int]) -> bool:
     return await rows(instance) == numbers
