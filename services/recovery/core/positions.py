@@ -229,7 +229,7 @@ def held(
     """Return the transactions of a replica.
 
     A transaction is errant if discovery reports it, or if it has the server UUID of a replica and was never seen on the
-    primary. MariaDB positions do not show the origin of older transactions, so there only discovery's result is used.
+    primary. A MariaDB replica whose newest transaction is its own counts with the position that it has replicated.
 
     Args:
         known: The transactions of other servers that replicate only from the primary.
@@ -242,6 +242,10 @@ def held(
     if isinstance(everything, MysqlGtidSet) and isinstance(had, MysqlGtidSet):
         own = everything.only_uuids(uuid for uuid in replica_uuids if uuid)
         errant = union(errant, own.subtract(had))
+    state = replica.mariadb_gtid_state
+    if state and state.replica_position and replica.key not in failed.sources and has_own_transactions(replica, failed):
+        replicated = received(replace(replica, executed_gtid_set=state.replica_position), failed.key) or everything
+        everything, errant = replicated, missing(everything, replicated)
     foreign = from_other_sources(replica, failed.key, (had, *known)) if len(replica.channels) > 1 else None
     return Held(everything, errant, foreign)
 
@@ -249,6 +253,13 @@ def held(
 def unapplied(replica: Instance, source: InstanceKey) -> GtidSet | None:
     """Return the transactions that a replica received but did not apply; None = not known, or no GTIDs."""
     has, done = received(replica, source), executed(replica)
+    state, channel, own = replica.mariadb_gtid_state, channel_from(replica, source), [replica.server_id]
+    if state and channel and isinstance(done, MariadbGtidSet) and done != (replicated := done.without_servers(own)):
+        # Local writes advance the position of a MariaDB server, whatever its applier has done.
+        relayed = _parse(replica.flavor, channel.received_gtid_set)
+        if isinstance(relayed, MariadbGtidSet):
+            applied = _parse(replica.flavor, state.replica_position)
+            return without(missing(relayed.without_servers(own), replicated), applied)
     return None if has is None or done is None else missing(has, done)
 
 
@@ -283,6 +294,9 @@ def drained(replica: Instance, fetched: str = "") -> Instance:
     )
     everything = union_all(replica.flavor, filter(None, parts)) if replica.flavor else ""
     channels = (replace(channel, executed_position=channel.read_position) for channel in replica.channels)
+    if state := replica.mariadb_gtid_state:
+        applied = filter(None, (state.replica_position, *(channel.received_gtid_set for channel in replica.channels)))
+        replica = replace(replica, mariadb_gtid_state=replace(state, replica_position=",".join(applied)))
     return replace(replica, executed_gtid_set=str(everything), channels=tuple(channels))
 
 

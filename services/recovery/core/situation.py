@@ -250,7 +250,9 @@ class Situation:
         return bool(more) and descendant.key != self.failed
 
     def _as_it_counts(self, replica: Instance) -> Instance:
-        if replica.key in self.excluded:
+        # A replica that is certainly still read-only can feed and follow another candidate.
+        is_intact = replica.reading.last_check_valid and replica.read_only and replica.key not in self.maybe_promoted
+        if replica.key in self.excluded and (not is_intact or replica.key == self.target):
             return unreadable(replica, self.excluded[replica.key])
         returned = replica.reading.last_check_valid and replica.key in (self.between or ())
         return unreadable(replica, _WAS_DEAD) if returned else replica

@@ -177,7 +177,10 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         return _freeze_by_position(work, source)
     # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail.
     if work.session.dialect.mariadb and not _apply_within(work, work.read(), work.limits.freeze):
-        return work.done("still applying: its IO thread was not stopped", reading=work.read())
+        state = work.read()
+        channel = channel_from(state, source)
+        if channel is None or not channel.replicating:  # One that is connected would continue to acknowledge commits.
+            return work.done("still applying: its IO thread was not stopped", reading=state)
     state = _stopped(work, work.instance)
     return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
 

@@ -258,8 +258,13 @@ def drain(work: Work[ApplierCommand]) -> StepResult:
         return work.failed(f"its target, {work.command.target!r}, is not a GTID set of its flavor")
     if missing(target, has):
         return ApplierWatch(work).failed(f"it no longer has {missing(target, has)}, which it had received")
-    if not missing(target, applied):
+    if not missing(target, applied) and applied_all(state, source):
         return work.done("its relay log had already been applied")
+    channel = channel_from(state, source)
+    if work.session.dialect.mariadb and channel and channel.io_state is channel.sql_state is ThreadState.OFF:
+        return ApplierWatch(work).failed(
+            "both replication threads are stopped, and a start deletes the relay log: read it with mariadb-binlog first"
+        )
     work.send_all(work.command.step.operations)
     return _await_applied(work, state, target, source)
 

@@ -127,9 +127,9 @@ def test_another_replica_is_promoted_when_the_best_one_refuses_and_the_primary_i
     fleet.dead.add(P)
     fleet.refuse_promotion.add(key("a"))
     finished = run(fleet)
-    assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key("b"))
+    assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key("b"))
     assert finished.loss is not None
-    assert finished.loss.gtid_set, "what only the first one has"
+    assert not finished.loss.gtid_set, "it has fetched what only the first one had"
 
 
 def test_takeover_that_promotes_another_one_says_so() -> None:

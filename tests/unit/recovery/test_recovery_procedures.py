@@ -16,12 +16,16 @@ from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
 from services.recovery.core.operations import ResetReplica, SetReadOnly, StopReplica
+from services.recovery.core.plan.planning import decide
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.positions import applied_all, drained
 from services.recovery.core.procedures.machine import PROCEDURES, RecoveryMachine
+from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import (
@@ -34,9 +38,12 @@ from tests.support.recovery.topologies import (
     P,
     gtids,
     key,
+    mariadb_primary,
+    mariadb_replica,
     planned,
     primary,
     replica,
+    snapshot,
 )
 
 POLICY = PlanningPolicy(recover_locked_semi_sync=True)
@@ -245,3 +252,24 @@ def test_transactions_that_only_the_replica_of_a_dead_replica_has_are_kept() -> 
 def test_stale_former_primary_that_started_writable_is_not_adopted() -> None:
     former = replica("f", 10, read_only=False, channels=())
     assert planned(primary(), former, former_primaries=frozenset([former.key])).chosen is None
+
+
+def test_replica_whose_promotion_was_refused_feeds_and_follows_the_next_candidate() -> None:
+    topology = snapshot(primary(), replica("a", 110), replica("b", 100))
+    plan = decide(Situation(topology, P, NOW, excluded={key("a"): "a privilege is missing"}))
+    assert (plan.chosen, plan.interim, plan.lost_replicas, plan.loss.gtid_set) == (key("b"), key("a"), (), "")
+
+
+def with_local_writes(received: int, applied: int) -> Instance:
+    state = MariadbGtidState(f"0-1-{applied}", f"0-1-{applied},0-99-105")
+    return mariadb_replica("a", received, server_id=99, executed_gtid_set="0-99-105", mariadb_gtid_state=state)
+
+
+def test_local_writes_on_mariadb_do_not_hide_a_relay_log() -> None:
+    assert applied_all(with_local_writes(103, 100), P) is False
+    assert applied_all(drained(with_local_writes(103, 100)), P)
+
+
+def test_local_writes_on_mariadb_are_neither_progress_nor_loss() -> None:
+    plan = planned(mariadb_primary(), with_local_writes(98, 98), mariadb_replica("b", 100))
+    assert (plan.chosen, plan.loss.gtid_set) == (key("b"), "")

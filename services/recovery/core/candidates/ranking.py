@@ -377,6 +377,7 @@ def choose_candidate(
     policy: PlanningPolicy = DEFAULT_POLICY,
     stuck: Mapping[InstanceKey, str] = MappingProxyType({}),
     *,
+    excluded: Mapping[InstanceKey, str] = MappingProxyType({}),
     wanted: bool = False,
 ) -> Choice:
     """Choose among the direct replicas of a failed primary.
@@ -384,11 +385,14 @@ def choose_candidate(
     Args:
         replicas: All of its direct replicas, reachable or not, as read after the failure.
         stuck: Replicas that do not apply their relay log, with the reason.
+        excluded: Replicas whose promotion has failed, with the reason.
         wanted: An operator requested the promotion, so overridable refusals do not count.
     """
     field = _field(failed, replicas, policy, stuck)
     ordered = tuple(sorted(replicas, key=lambda replica: _order(replica, field)))
     refused = {replica.key: reason for replica in ordered if (reason := _refusal(replica, field)) is not None}
+    reachable = {replica.key for replica in ordered if replica.reading.last_check_valid}
+    refused.update({key: (Refusal.MUST_NOT, why) for key, why in excluded.items() if key in reachable})
     refused.update({key: (Refusal.FILTERS_DIFFER, why) for key, why in tuple(_partial(ordered, refused))})
     regular = next((replica for replica in ordered if replica.key not in refused), None)
     left = (LAST_RESORT, IF_WANTED) if wanted else (LAST_RESORT,)

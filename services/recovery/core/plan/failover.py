@@ -123,7 +123,14 @@ def search_of(situation: Situation) -> Search | None:
 
 def _choice(situation: Situation) -> Choice:
     wanted = situation.is_forced
-    return choose_candidate(situation.primary, situation.replicas, situation.policy, situation.stuck, wanted=wanted)
+    return choose_candidate(
+        situation.primary,
+        situation.replicas,
+        situation.policy,
+        situation.stuck,
+        excluded=situation.excluded,
+        wanted=wanted,
+    )
 
 
 def _search(situation: Situation, choice: Choice, chosen: Instance) -> Search:
@@ -281,14 +288,14 @@ def other_of_pair(situation: Situation) -> Instance | None:
 def plan_co_primary(situation: Situation) -> Plan:
     """Plan the promotion of the other co-primary; of the best replica if it is dead, or policy allows that."""
     other = other_of_pair(situation)
-    choice = choose_candidate(situation.primary, situation.replicas, situation.policy, situation.stuck)
+    choice = _choice(situation)
     if other is None:
         reason = f"{situation.failed} is not known to be one of two co-primaries"
         return refused(situation, choice.candidates, PlanRefusal.PRIMARY_NOT_FOUND, reason)
     search = search_of(situation)
     if search is None:
         return no_candidate(situation, choice.candidates)
-    if other.reading.has_failed:  # The pair no longer exists, so the rules for a single primary apply.
+    if other.reading.has_failed or other.key in situation.excluded:  # The rules for a single primary apply.
         return replace(plan_failover(replace(situation, kind=RecoveryKind.DEAD_PRIMARY)), kind=situation.kind)
     # A writable co-primary must not remain beside a new primary; unknown counts as writable.
     if situation.policy.co_primary_must_promote_other or other.read_only is not True:
