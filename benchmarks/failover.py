@@ -184,7 +184,7 @@ async def _measure(setup: Setup, figures: Figures) -> None:
                 await switch_gtid_off(*fleet)
             figures.configuration = {"profile": setup.profile.name, "semi_sync": setup.semi_sync}
             figures.configuration |= await read_configuration(fleet)
-            async with Suite(fleet, Path(directory), settings=settings) as suite:
+            async with Suite(fleet, Path(directory), settings=settings, default_timers=True) as suite:
                 if setup.mode in _SWITCHOVERS:
                     conditions = figures.configuration | median_usage([await read_usage(fleet.primary)])
                     await hand_over_again_and_again(suite, fleet, setup.runs, setup.mode, conditions)

@@ -161,7 +161,9 @@ async def scene(instances: int) -> AsyncIterator[Scene]:
                 metrics = {service: f"127.0.0.1:{ports + number}" for number, service in enumerate(_MEASURED)}
                 settings = {f"PRIMACY_{service.upper()}_METRICS_LISTEN": where for service, where in metrics.items()}
                 settings["PRIMACY_DISCOVERY_DATA_CENTER_PATTERN"] = CENTER_PATTERN
-                async with Suite(real, Path(directory), nodes=1, seeds=seeds, settings=settings) as suite:
+                async with Suite(
+                    real, Path(directory), nodes=1, seeds=seeds, settings=settings, default_timers=True
+                ) as suite:
                     count = sum(map(len, clusters)) + len(real)
                     facts = {"instances": count, "clusters": len(clusters) + 1}
                     yield Scene(suite.node(1), suite, real, scripted, clusters, facts, metrics)

@@ -30,7 +30,7 @@ async def main() -> None:
         async with Lab() as lab:
             progress("starting a fleet of four and three nodes")
             fleet = await lab.deploy("p -> r1 r2 r3")
-            async with Suite(fleet, Path(directory)) as suite:
+            async with Suite(fleet, Path(directory), default_timers=True) as suite:
                 await suite.settled(fleet)
                 await asyncio.sleep(_SETTLE_S)  # Start-up work is not idle cost.
                 progress(f"measuring for {seconds:.0f} s")

@@ -40,6 +40,12 @@ from tests.support.registry_items import policy_item
 _CALL_TIMEOUT_S: Final = 5.0
 _KILL_TIMEOUT_S: Final = 10.0
 _PREFIX: Final = "PRIMACY_"
+_LONG_TIMERS: Final = {
+    "PRIMACY_CONSENSUS_HEARTBEAT": "120ms",
+    "PRIMACY_CONSENSUS_ELECTION_MIN": "900ms",
+    "PRIMACY_CONSENSUS_ELECTION_MAX": "1400ms",
+}
+"""With two suites and their servers on two cores, a process can wait longer for the CPU than the default lease."""
 
 
 class ServiceProcess:
@@ -215,6 +221,7 @@ class Suite:
         seeds: Sequence[str] | None = None,
         policy: str = "act",
         settings: Mapping[str, str] | None = None,
+        default_timers: bool = False,
     ) -> None:
         """Prepare a suite that watches a fleet.
 
@@ -226,9 +233,10 @@ class Suite:
             seeds: Servers to discover from the start.
             policy: `act` or `observe`.
             settings: Further settings of every service, with their full names.
+            default_timers: Elections and leases are as short as in production.
         """
         self._linked = linked
-        self._settings = dict(settings or {})
+        self._settings = {**({} if default_timers else _LONG_TIMERS), **(settings or {})}
         directory.mkdir(parents=True, exist_ok=True)
         self._options = SuiteOptions(
             data=directory / "nodes",

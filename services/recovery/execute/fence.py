@@ -63,8 +63,9 @@ _CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
 
 def fence(work: AnyWork) -> StepResult:
     """Make a former primary read-only, kill application sessions, and read the server."""
-    # Not the operations of the step: the flavor of a server that was never read is known only now.
-    operations, killed = sequences.make_read_only(work.instance), 0
+    # Not the operations of the step: a server may never have been read, or have restarted with other settings.
+    current = work.instance if work.session.dialect.mariadb else read_semi_sync(work.session, work.instance)
+    operations, killed = sequences.make_read_only(current), 0
     if SetOfflineMode(False) not in operations and _is_locked(work):
         operations += (SetOfflineMode(False),)
     try:

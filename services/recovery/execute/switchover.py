@@ -432,7 +432,7 @@ def copied_channel(
 
 def restore(work: AnyWork) -> StepResult:
     """Undo the changes of earlier steps, with the operations recorded in their intents."""
-    outcome, operations = "as before the switchover", work.command.step.operations
+    outcome, operations = "as before the recovery", work.command.step.operations
     for index, operation in enumerate(operations):
         if isinstance(operation, SetReadOnly) and operation.read_only and work.read().read_only:
             continue  # A promotion may have failed for lack of the privilege that this needs.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Sequence
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,8 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
         ):
             invented.facts = dict.fromkeys(("executed", "Retrieved_Gtid_Set", "Executed_Gtid_Set"), more)
             async with Suite(fleet, tmp_path, nodes=3, seeds=()) as suite:
+                # Admitted replicas that claim more transactions and then fall silent are waited for.
+                await suite.set_policy(replica_wait=timedelta(seconds=1))
                 leader = await suite.leader()
                 follower = next(node for node in suite.nodes if node is not leader)
                 endpoint = topology_pb2.Endpoint(host=fleet.primary.host, port=fleet.primary.port)
@@ -52,7 +55,7 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
                 async def recovered() -> bool:
                     return any(each.epoch == 2 for each in (await follower.primaries()).values())
 
-                await eventually(recovered, within=8, message=suite.logs)  # Without them 0.3 s, with them 2 s.
+                await eventually(recovered, within=30, message=suite.logs)
                 await assert_failed_over(suite, fleet, fleet.primary)
                 recovery = await recovery_of(leader, fleet.primary)
                 assert recovery is not None

@@ -43,7 +43,7 @@ pytestmark = [pytest.mark.timeout(240)]
 )
 async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r1 r2(r3)", flavor=flavor, semi_sync=True)
-    async with Suite(fleet, tmp_path) as suite:
+    async with Suite(fleet, tmp_path, default_timers=True) as suite:
         await suite.settled(fleet)
         with Writer((fleet.primary, *fleet.replicas)) as writer:
             await eventually(lambda: writer.count > 100, within=20)
