@@ -22,6 +22,8 @@ _PYTEST: Final = [
     "-x", "--noconftest", "--disable-plugin-autoload", "--assert=plain", "--tb=no", "-c", os.devnull,
     "--rootdir=.", "-p", "no:cacheprovider", "tests/unit/recovery/test_recovery_guards.py",
 ]  # fmt: skip
+_EQUIVALENT: Final = ("`not lacking` is False", "without `has`")
+"""Mutations that change no result: of a shortcut for speed, and of a check for the type checker."""
 
 
 def mutations(tree: ast.Module) -> Iterator[str]:
@@ -56,6 +58,8 @@ def main() -> int:
         tree = ast.parse(inspect.getsource(module))
         assert run_tests(module, tree) == pytest.ExitCode.OK, "the tests fail without a mutation"
         for mutation in mutations(tree):
+            if mutation.endswith(_EQUIVALENT):
+                continue
             count += 1
             if run_tests(module, tree) != pytest.ExitCode.TESTS_FAILED:
                 survivors += 1
