@@ -52,7 +52,7 @@ class _Gullible(Elections):
 
 
 class _VotesOn(Elections):
-    def _own_trouble(self) -> VoteRefusal:
+    def _local_refusal(self) -> VoteRefusal:
         return VoteRefusal.NONE
 
 

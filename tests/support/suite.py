@@ -316,7 +316,12 @@ class Suite:
         """Let every running node discover a topology from one of its servers."""
         endpoint = topology_pb2.Endpoint(host=instance.host, port=instance.port)
         request = discovery_pb2.DiscoverRequest(endpoint=endpoint)
-        await asyncio.gather(*(node.discovery.Discover(request, timeout=30) for node in self.running))
+
+        async def on_every_node() -> bool:
+            await asyncio.gather(*(node.discovery.Discover(request, timeout=30) for node in self.running))
+            return True
+
+        await eventually(on_every_node, within=30, retry_on=grpc.aio.AioRpcError)  # A first login may be too slow.
 
     async def forget(self, fleet: Fleet) -> None:
         """Let every running node forget the servers of a fleet."""
