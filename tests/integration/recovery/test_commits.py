@@ -58,6 +58,11 @@ async def run_on_primary(world: LabWorld, step: Step, kind: type[Command] = Comm
     return await world.executor.execute(kind(step, recovery, primary), FakeLease(7).guard())
 
 
+async def has_uptime(server: LabInstance) -> bool:
+    """Return whether a server is old enough to prove that it has not restarted: uptime has whole seconds."""
+    return int(await server.status("Uptime") or 0) >= 3
+
+
 async def commits_wait(server: LabInstance) -> bool:
     return bool(await server.query("SELECT 1 FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi%'"))
 
@@ -116,6 +121,8 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
         p, r1, r2 = world.fleet
         await insert(p, 1)
         await world.fleet.caught_up()
+        for replica in (r1, r2):
+            await eventually(partial(has_uptime, replica), within=20)
         await by_hand(world, r1, SetSemiSync(source=held != ["SELECT 1"]))
         await by_hand(world, r2)
         await by_hand(world, p)
