@@ -127,11 +127,11 @@ async def _serve(
         # The process has stopped responding, and a failed store must not be written to again.
         logging.shutdown()
         os._exit(exit_code)
-    anew = None if stopped.is_set() else node.replaces_store.result()
-    with _exit_on_timeout(STOP_S, exit_code=0 if anew is None else EXIT_STORE_LOST):
+    store_replacement = None if stopped.is_set() else node.replaces_store.result()
+    with _exit_on_timeout(STOP_S, exit_code=0 if store_replacement is None else EXIT_STORE_LOST):
         await node.stop()
-    if anew is not None:
-        return anew
+    if store_replacement is not None:
+        return store_replacement
     log.info("consensus.stopped")
     return None
 

@@ -29,9 +29,9 @@ class Renderer:
         self._is_terminal = self._file.isatty() and os.environ.get("TERM") != "dumb"
         self._has_colours = self._is_terminal and not os.environ.get("NO_COLOR")
 
-    def print(self, lines: Iterable[Line], *, anew: bool = False) -> None:
-        """Print lines immediately; `anew`: clear the terminal first."""
-        if anew and self._is_terminal:
+    def print(self, lines: Iterable[Line], *, clear: bool = False) -> None:
+        """Print lines immediately; `clear`: clear the terminal first."""
+        if clear and self._is_terminal:
             self._file.write("\x1b[2J\x1b[H")
         for content in lines:
             self._file.write("".join(map(self._styled, content)) + "\n")

@@ -106,7 +106,7 @@ async def topology(
     if not watch:
         _show(session, output, await _ask(session.suite, cluster))
         return Exit.OK
-    return await _watch(session.suite, cluster, lambda latest: _show(session, output, latest, anew=True))
+    return await _watch(session.suite, cluster, lambda latest: _show(session, output, latest, clear=True))
 
 
 def _from_file(name: str) -> topology_pb2.TopologySnapshot:
@@ -152,10 +152,10 @@ async def _watch(suite: Suite, cluster: str, show: Callable[[topology_pb2.Topolo
     return Exit.OK
 
 
-def _show(session: CommandSession, form: Form, snapshot: topology_pb2.TopologySnapshot, *, anew: bool = False) -> None:
+def _show(session: CommandSession, form: Form, snapshot: topology_pb2.TopologySnapshot, *, clear: bool = False) -> None:
     match form:
         case Form.TEXT:
-            session.renderer.print(topology_lines(snapshot_from_proto(snapshot)), anew=anew)
+            session.renderer.print(topology_lines(snapshot_from_proto(snapshot)), clear=clear)
         case Form.JSON:
             print(json_line(snapshot), flush=True)
         case _:

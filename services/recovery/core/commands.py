@@ -171,13 +171,11 @@ class ApplierResult(StepResult):
         gtid_set: What the replica has executed; None = not known.
         source_gtid_set: CATCH_UP from a blocked primary: its final executed set; None = it did not respond.
         promotion_position: Without GTID: the position of the replica; None: not known, or it was already writable.
-        stuck: It has not applied its relay log, and its applier does not execute.
     """
 
     gtid_set: str | None = None
     source_gtid_set: str | None = None
     promotion_position: PromotionPosition | None = None
-    stuck: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -200,14 +198,12 @@ class PromoteResult(StepResult):
     Attributes:
         since: Time from when the server became writable to the end of the step; None: it was writable before.
         unpromoted: The server stopped responding before it was made writable, or stayed read-only.
-        refused: The server refused a statement before it was writable.
         events_left: Not all scheduled events were enabled: each takes a disk write, and applications wait.
     """
 
     since: timedelta | None = None
     unpromoted: bool = False
     events_left: bool = False
-    refused: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -86,7 +86,7 @@ def promote(work: AnyWork) -> StepResult:
     switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
     # From the new reading: an earlier attempt or a catch-up may have changed the channels.
     rest = sequences.remove_channels(state) if step.source is None else sequences.restore_pair(state, step.source)
-    work.session.unpromoted, is_writable = state.read_only is True, False
+    work.session.unpromoted = state.read_only is True
     try:
         work.send_all(switches, (*writable, *rest))
         if not in_pair and not work.session.dialect.mariadb:
@@ -95,7 +95,6 @@ def promote(work: AnyWork) -> StepResult:
             raise StillReadOnly(f"it is still read-only: {locked}", (*writable, *rest))
         work.session.unpromoted = False
         work.send_all(writable, rest)
-        is_writable = True
         admit_writes(work, rest)
     except StepFailed as failed:
         return PromoteResult(
@@ -104,7 +103,6 @@ def promote(work: AnyWork) -> StepResult:
             error=failed.error,
             remaining=work.sql(*failed.remaining),
             unpromoted=isinstance(failed, StillReadOnly),
-            refused=not is_writable,
         )
     began = time.monotonic()
     if state.channels and not in_pair:

@@ -181,25 +181,25 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         channel = channel_from(state, source)
         if channel is None or not channel.replicating:  # One that is connected would continue to acknowledge commits.
             return work.done("still applying: its IO thread was not stopped", reading=state)
-    state = _stopped(work, work.instance)
+    state = _stopped(work)
     return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
 
 
 def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey) -> StepResult:
-    state = _without_partial_transaction(work, _stopped(work, work.instance), source)
+    state = _without_partial_transaction(work, _stopped(work), source)
     place = received_position(state, source)
     shown = "an unknown position" if place is None else f"{place.file}:{place.position}"
     return work.done(f"received up to {shown}{_still(state, source)}", reading=state)
 
 
-def _stopped(work: Work[FreezeCommand], state: Instance) -> Instance:
+def _stopped(work: Work[FreezeCommand]) -> Instance:
     """Stop the IO thread of a replica; return the replica at rest.
 
     A server that completes the statement and still reports a running thread is no working replica: its position means
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
-    (stop,) = sequences.stop_receiving(state, source)
+    (stop,) = sequences.stop_receiving(work.instance, source)
     for _ in range(_STOPS):
         with work.attempt(stop):
             ended = work.send_or_leave(stop)

@@ -327,7 +327,6 @@ class ApplierWatch:
     def __init__(self, work: Work[ApplierCommand]) -> None:
         self._work = work
         self._began_s = time.monotonic()
-        self._executes = False
         command = work.command
         longest_s = math.inf if command.longest is None else command.longest.total_seconds()
         self._deadline = ProgressDeadline(
@@ -339,11 +338,9 @@ class ApplierWatch:
         return timedelta(seconds=max(self._deadline.left_s(time.monotonic()), 0.001))
 
     def failed(self, error: str) -> ApplierResult:
-        """Return the result of a wait that has ended early; the applier is stuck unless it was still executing."""
+        """Return the result of a wait that has ended early."""
         step = self._work.command.step
-        return ApplierResult(
-            step.number, StepState.FAILED, error=error, remaining=step.statements, stuck=not self._executes
-        )
+        return ApplierResult(step.number, StepState.FAILED, error=error, remaining=step.statements)
 
     def why_stop(self, state: Instance, source: InstanceKey, position: Hashable) -> str:
         """Return why waiting longer is useless; empty while it is not.
@@ -360,10 +357,8 @@ class ApplierWatch:
             counted = work.session.query(work.session.dialect.show_rows_written)[0]
             position = position, tuple(str(row["Value"]) for row in counted)
         activity = applier_activity(work.session)
-        self._executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(
-            state, source
-        )
-        doing = f"executes ({activity or 'applying changes'})" if self._executes else "does not execute"
+        executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
+        doing = f"executes ({activity or 'applying changes'})" if executes else "does not execute"
         backlog = abbreviated(str(unapplied(state, source) or "an unknown amount"))
         work.session.progress = f"after {now_s - self._began_s:.0f} s its applier {doing}; still to apply: {backlog}"
         feeds = step.kind is StepKind.CATCH_UP and step.source != work.command.source

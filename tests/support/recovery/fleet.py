@@ -113,7 +113,7 @@ class FakeFleet:
                 return self._drain(command, key)
             case StepKind.PROMOTE if key in self.refuse_promotion:
                 remaining = command.step.statements
-                return PromoteResult(number, StepState.FAILED, error="denied", remaining=remaining, refused=True)
+                return PromoteResult(number, StepState.FAILED, error="denied", remaining=remaining)
             case StepKind.PROMOTE:
                 kept = self.servers[key].channels if command.step.source is not None else ()
                 self._change(key, channels=kept, read_only=False, super_read_only=False)
@@ -189,12 +189,12 @@ class FakeFleet:
         if key in self.hangs:
             return StepResult(number, StepState.UNKNOWN, error="the connection ended and the server does not respond")
         if key in self.stuck:
-            return ApplierResult(number, StepState.FAILED, error="nothing was applied for 10 s", stuck=True)
+            return ApplierResult(number, StepState.FAILED, error="nothing was applied for 10 s")
         if self.servers[key].channels:
             everything = received(self.servers[key], command.source)
             self._change(key, executed_gtid_set=str(everything))
         if command.target != self.servers[key].executed_gtid_set and not self.servers[key].uptime:
-            return ApplierResult(number, StepState.FAILED, error="it has lost transactions in a restart", stuck=True)
+            return ApplierResult(number, StepState.FAILED, error="it has lost transactions in a restart")
         where = received_position(self.servers[key], command.source)
         by_gtid = where is None or self.servers[key].channels[0].gtid_positioning
         own = self.servers[key].binlog_position

@@ -53,10 +53,10 @@ def plan_failover(situation: Situation) -> Plan:
 
     Candidates are its direct replicas and the replicas of the most advanced one; all other servers keep their source.
     """
-    search = search_of(situation)
-    if search is None:
-        choice = _choice(situation)
+    choice = _choice(situation)
+    if choice.chosen is None:
         return no_candidate(situation, choice.candidates)
+    search = _search(situation, choice, choice.chosen)
     if situation.target is not None:
         return _to_target(situation, search, situation.target)
     plan = _best(situation, search)
@@ -113,12 +113,6 @@ def plan_adoption(situation: Situation) -> Plan | None:
 def _best(situation: Situation, search: Search) -> Plan:
     replacement = None if is_ideal(search) else find_replacement(search)
     return promotion(situation, promotion_choice(search, replacement))
-
-
-def search_of(situation: Situation) -> Search | None:
-    """Return the input of the search for a replacement; None if no replica may be promoted at all."""
-    choice = _choice(situation)
-    return None if choice.chosen is None else _search(situation, choice, choice.chosen)
 
 
 def _choice(situation: Situation) -> Choice:
@@ -292,11 +286,11 @@ def plan_co_primary(situation: Situation) -> Plan:
     if other is None:
         reason = f"{situation.failed} is not known to be one of two co-primaries"
         return refused(situation, choice.candidates, PlanRefusal.PRIMARY_NOT_FOUND, reason)
-    search = search_of(situation)
-    if search is None:
+    if choice.chosen is None:
         return no_candidate(situation, choice.candidates)
     if other.reading.has_failed or other.key in situation.excluded:  # The rules for a single primary apply.
         return replace(plan_failover(replace(situation, kind=RecoveryKind.DEAD_PRIMARY)), kind=situation.kind)
+    search = _search(situation, choice, choice.chosen)
     # A writable co-primary must not remain beside a new primary; unknown counts as writable.
     if situation.policy.co_primary_must_promote_other or other.read_only is not True:
         return _to_other(situation, search, other)

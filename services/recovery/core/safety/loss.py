@@ -306,13 +306,13 @@ def _why_bound_ends(
     if history.uptime is None or history.fenced_time is None or acknowledged.found_time is None:
         return "it is not known whether it restarted since its failover", False
     started = history.fenced_time - history.uptime
-    anew = started > acknowledged.found_time
-    ended = started if anew else history.fenced_time
+    has_restarted = started > acknowledged.found_time
+    ended = started if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and ended >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
-    if anew and mysql and not acknowledged.process_ended:
+    if has_restarted and mysql and not acknowledged.process_ended:
         return "it ended after the failover, and a normal shutdown of MySQL acknowledges waiting commits", True
-    if not anew or history.wrote_since_start is False:
+    if not has_restarted or history.wrote_since_start is False:
         return "", False
     if history.wrote_since_start:
         return "it restarted, and was writable afterwards", True
