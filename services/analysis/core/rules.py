@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from services.analysis.core import conditions as when
-from services.analysis.core.conditions import Condition
+from services.analysis.core import predicates as when
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, StructureWarning
 from services.analysis.core.model import RuleTrace, WarningTrace
+from services.analysis.core.predicates import Condition
 
 
 def all_hold(conditions: Sequence[Condition], instance_facts: InstanceFacts) -> bool:
