@@ -197,12 +197,10 @@ class PromoteResult(StepResult):
 
     Attributes:
         since: Time from when the server became writable to the end of the step; None: it was writable before.
-        unpromoted: The server stopped responding before it was made writable, or stayed read-only.
         events_left: Not all scheduled events were enabled: each takes a disk write, and applications wait.
     """
 
     since: timedelta | None = None
-    unpromoted: bool = False
     events_left: bool = False
 
 

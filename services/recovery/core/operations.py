@@ -58,9 +58,8 @@ class Operation(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     def enables_writes(self) -> bool:
         return False
 
-    @property
-    def discards_relay_log(self) -> bool:
-        """Whether transactions that the server has received and not applied are deleted."""
+    def discards_relay_log(self, before: Instance) -> bool:
+        """Return whether transactions that the server has received and not applied are deleted."""
         return False
 
 
@@ -271,6 +270,13 @@ class StartReplica(Operation, frozen=True):
     def undo(self, before: Instance) -> Operations:
         return _switch_back(StopReplica, self, before)
 
+    def discards_relay_log(self, before: Instance) -> bool:
+        # With GTID, MariaDB deletes the relay log when a thread starts while both are stopped.
+        return before.flavor is Flavor.MARIADB and any(
+            self.channel in (None, channel.name) and channel.gtid_positioning and not _running(channel)
+            for channel in before.channels
+        )
+
 
 def _with_threads(instance: Instance, name: str | None, threads: Threads, state: ThreadState) -> Instance:
     fields = {Threads.IO: "io_state", Threads.SQL: "sql_state"}
@@ -398,8 +404,7 @@ class ChangeSource(Operation, frozen=True):
         delay = None if self.config.sql_delay is None else channel.sql_delay
         return (self.of(channel, channel.source, position, delay, keep_position=self.config.keep_position),)
 
-    @property
-    def discards_relay_log(self) -> bool:
+    def discards_relay_log(self, before: Instance) -> bool:
         return True
 
 
@@ -429,8 +434,7 @@ class SetDelay(Operation, frozen=True):
         channel = channel_named(before, self.channel)
         return () if channel is None else (altered(self, delay=channel.sql_delay),)
 
-    @property
-    def discards_relay_log(self) -> bool:
+    def discards_relay_log(self, before: Instance) -> bool:
         return not self.receiving
 
 
@@ -454,8 +458,7 @@ class ResetReplica(Operation, frozen=True):
     def apply(self, instance: Instance) -> Instance:
         return altered(instance, channels=tuple(other for other in instance.channels if other.name != self.channel))
 
-    @property
-    def discards_relay_log(self) -> bool:
+    def discards_relay_log(self, before: Instance) -> bool:
         return True
 
 
@@ -535,8 +538,7 @@ class Clone(Operation, frozen=True):
         allow = f"SET GLOBAL clone_valid_donor_list = {literal(str(self.donor))}"
         return allow, f"CLONE INSTANCE FROM {donor} IDENTIFIED BY {MASK}"
 
-    @property
-    def discards_relay_log(self) -> bool:
+    def discards_relay_log(self, before: Instance) -> bool:
         return True
 
 

@@ -41,10 +41,6 @@ _LOCK_PROBE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM mysq
 not transactional, under `BACKUP STAGE BLOCK_COMMIT`."""
 
 
-class StillReadOnly(StepFailed):
-    """A server has certainly accepted no write."""
-
-
 def why_no_commits(session: FencedSession, within: timedelta) -> str:
     """Wait until applications can commit on a primary; return why they cannot, or nothing."""
     problem = ""
@@ -70,7 +66,7 @@ def admit_writes(work: AnyWork, then: Operations = ()) -> None:
     variables = _refusing_variables(work.session)
     for name in ("read_only", "innodb_read_only"):
         if name in variables:
-            raise StillReadOnly(f"it is still read-only: {name} is on", then)
+            raise StepFailed(f"it is still read-only: {name} is on", then)
     if work.session.dialect.transaction_read_only_variable in variables:
         work.send_all((AllowWriteTransactions(), KillSessions()), then)  # Existing sessions keep the old value.
     if "offline_mode" in variables:

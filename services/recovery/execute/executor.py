@@ -24,7 +24,6 @@ from services.recovery.core.commands import (
     FenceCommand,
     FenceResult,
     FreezeCommand,
-    PromoteResult,
     StepResult,
     VerifyCommand,
 )
@@ -471,6 +470,6 @@ def _unreached(
     text = problem if problem == earlier else f"{earlier}, then {problem}"
     if unpromoted:
         message = f"the connection ended before the server was made writable: {text}"
-        return PromoteResult(number, StepState.FAILED, error=message, unpromoted=True, gone=gone)
+        return StepResult(number, StepState.FAILED, error=message, gone=gone)
     message = f"the connection ended and the server does not respond: {text}"
     return StepResult(number, StepState.UNKNOWN, error=message, gone=gone)

@@ -13,7 +13,7 @@ from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.operations import EnableEvent, Operations, SetReadOnly, SetSemiSync, apply_all
 from services.recovery.core.positions import channel_from, kept, salvage
 from services.recovery.execute.applier import end_waiting_appliers
-from services.recovery.execute.commits import StillReadOnly, admit_writes, release_read_lock
+from services.recovery.execute.commits import admit_writes, release_read_lock
 from services.recovery.execute.queries import is_as_started, read_semi_sync
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.recovery.execute.waiting import polls
@@ -87,23 +87,14 @@ def promote(work: AnyWork) -> StepResult:
     # From the new reading: an earlier attempt or a catch-up may have changed the channels.
     rest = sequences.remove_channels(state) if step.source is None else sequences.restore_pair(state, step.source)
     work.session.unpromoted = state.read_only is True
-    try:
-        work.send_all(switches, (*writable, *rest))
-        if not in_pair and not work.session.dialect.mariadb:
-            end_waiting_appliers(work)  # Everything that was completely received is applied by now.
-        if locked := release_read_lock(work):
-            raise StillReadOnly(f"it is still read-only: {locked}", (*writable, *rest))
-        work.session.unpromoted = False
-        work.send_all(writable, rest)
-        admit_writes(work, rest)
-    except StepFailed as failed:
-        return PromoteResult(
-            work.number,
-            StepState.FAILED,
-            error=failed.error,
-            remaining=work.sql(*failed.remaining),
-            unpromoted=isinstance(failed, StillReadOnly),
-        )
+    work.send_all(switches, (*writable, *rest))
+    if not in_pair and not work.session.dialect.mariadb:
+        end_waiting_appliers(work)  # Everything that was completely received is applied by now.
+    if locked := release_read_lock(work):
+        raise StepFailed(f"it is still read-only: {locked}", (*writable, *rest))
+    work.session.unpromoted = False
+    work.send_all(writable, rest)
+    admit_writes(work, rest)
     began = time.monotonic()
     if state.channels and not in_pair:
         work.credentials.remember(work.session, state.channels[0].name, work.command.recovery.cluster_id)

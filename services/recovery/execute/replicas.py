@@ -175,12 +175,13 @@ def freeze(work: Work[FreezeCommand]) -> StepResult:
         return elsewhere
     if by_position(work.instance, source):
         return _freeze_by_position(work, source)
-    # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail.
-    if work.session.dialect.mariadb and not _apply_within(work, work.read(), work.limits.freeze):
+    # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
+    # thread of a replica that does not replicate is stopped only when the promotion is next.
+    if work.session.dialect.mariadb and work.command.recovery.successor is None:
         state = work.read()
         channel = channel_from(state, source)
-        if channel is None or not channel.replicating:  # One that is connected would continue to acknowledge commits.
-            return work.done("still applying: its IO thread was not stopped", reading=state)
+        if channel and _receives(state, source) and not channel.replicating and not applied_all(state, source):
+            return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
     state = _stopped(work)
     return work.done(f"received {_shown(received(state, source))}{_still(state, source)}", reading=state)
 
@@ -234,16 +235,6 @@ def _shown(gtids: GtidSet | None) -> str:
     if gtids is None:
         return "an unknown set"
     return abbreviated(str(gtids)) or "nothing"
-
-
-def _apply_within(work: Work[FreezeCommand], state: Instance, timeout: timedelta) -> bool:
-    channel = channel_from(state, work.command.source)
-    if channel is None or not channel.received_gtid_set:
-        return True
-    if channel.sql_state is not ThreadState.ON:
-        return False
-    wait = work.session.dialect.wait_for_gtids(channel.received_gtid_set, timeout)
-    return bool(work.session.query(wait.sql(), within=timeout + timedelta(seconds=1))[0][0]["done"] == 0)
 
 
 def _without_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:

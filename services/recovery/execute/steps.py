@@ -262,9 +262,7 @@ def drain(work: Work[ApplierCommand]) -> StepResult:
         return work.done("its relay log had already been applied")
     channel = channel_from(state, source)
     if work.session.dialect.mariadb and channel and channel.io_state is channel.sql_state is ThreadState.OFF:
-        return ApplierWatch(work).failed(
-            "both replication threads are stopped, and a start deletes the relay log: read it with mariadb-binlog first"
-        )
+        return ApplierWatch(work).failed("both replication threads are stopped, and a start deletes the relay log")
     work.send_all(work.command.step.operations)
     return _await_applied(work, state, target, source)
 

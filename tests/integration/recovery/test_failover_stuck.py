@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from functools import partial
@@ -41,14 +42,17 @@ async def contradict(replica: LabInstance, _: Fleet) -> Mend:
 
 
 async def without_log(replica: LabInstance, statement: str) -> None:
-    super_off, super_on = "SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"
-    await replica.execute(super_off, "SET sql_log_bin = 0", statement, super_on)
+    variable = "read_only" if replica.flavor is Flavor.MARIADB else "super_read_only"
+    await replica.execute(
+        f"SET GLOBAL {variable} = OFF", "SET sql_log_bin = 0", statement, f"SET GLOBAL {variable} = ON"
+    )
 
 
 CASES = [
     pytest.param(Flavor.MYSQL, lock, id="mysql waits", marks=pytest.mark.mysql),
     pytest.param(Flavor.MYSQL, contradict, id="mysql failed", marks=pytest.mark.mysql),
     pytest.param(Flavor.MARIADB, lock, id="mariadb waits", marks=pytest.mark.mariadb),
+    pytest.param(Flavor.MARIADB, contradict, id="mariadb failed", marks=pytest.mark.mariadb),
 ]
 
 
@@ -80,6 +84,10 @@ async def test_next_best_is_promoted_and_what_only_the_stuck_one_has_can_be_got_
             assert finished.loss is not None
             assert finished.loss.state is LossState.UNKNOWN, "replication was asynchronous"
             assert finished.loss.gtid_set == only_last_two(before, flavor)
+            freeze, promote = finished.last_step(StepKind.FREEZE, key_of(r1)), finished.last_step(StepKind.PROMOTE)
+            assert freeze is not None
+            assert promote is not None
+            assert (freeze.remaining_statements, freeze.number < promote.number) == ((), True), "it can acknowledge"
             await assert_salvaged(finished, r1, mend)
         finally:
             node_state.executor.stop()
@@ -103,9 +111,10 @@ async def assert_salvaged(finished: Recovery, stuck: LabInstance, mend: Mend) ->
     assert detach.state is StepState.DONE, detach
     assert "its relay log is kept" in detach.outcome
     await mend()
-    sent: Sequence[str] = [each for each in detach.remaining_statements if not each.startswith("mysqlbinlog")]
-    assert sent, detach
-    await stuck.execute(*sent)
+    statements = [statement for statement in detach.remaining_statements if not statement.startswith("mysqlbinlog")]
+    assert statements, detach
+    (status,) = await stuck.query("SHOW REPLICA STATUS")
+    await stuck.execute(*(re.sub(r"<(\w+)>", lambda column: str(status[column[1]]), sql) for sql in statements))
     await eventually(lambda: has(stuck, [1, 2, 3]), within=10)
 
 

@@ -15,7 +15,7 @@ from services.recovery.core.commands import Command
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
-from services.recovery.core.operations import ResetReplica, SetReadOnly, StopReplica
+from services.recovery.core.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.core.plan.planning import decide
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import applied_all, drained
@@ -273,3 +273,20 @@ def test_local_writes_on_mariadb_do_not_hide_a_relay_log() -> None:
 def test_local_writes_on_mariadb_are_neither_progress_nor_loss() -> None:
     plan = planned(mariadb_primary(), with_local_writes(98, 98), mariadb_replica("b", 100))
     assert (plan.chosen, plan.loss.gtid_set) == (key("b"), "")
+
+
+@pytest.mark.parametrize(("sql_state", "is_refused"), [(ThreadState.OFF, True), (ThreadState.ON, False)])
+def test_start_that_would_delete_the_only_copy_on_mariadb_is_refused(sql_state: ThreadState, is_refused: bool) -> None:
+    holder = StopReplica().apply(replace(mariadb_replica("a", 110), executed_gtid_set="0-1-100"))
+    holder = replace(holder, channels=(replace(holder.channels[0], sql_state=sql_state),))
+    machine = RecoveryMachine(recovery_of(RecoveryKind.DEAD_PRIMARY))
+    machine.observe((), snapshot(mariadb_primary(), holder), NOW)
+    restore = step_on(holder, StepKind.RESTORE, [StartReplica(Threads.IO)])
+    assert machine.to_read(restore) == [holder]
+    objection = machine.objection(restore)
+    assert (objection is not None and "RELAY_LOG_POS" in objection.error) is is_refused
+
+
+def test_privileged_writes_on_a_mariadb_replica_are_stopped_and_do_not_cost_the_failover() -> None:
+    written = replace(with_local_writes(100, 100), read_only_write_time=NOW)
+    assert planned(mariadb_primary(), written, mariadb_replica("b", 100)).chosen == key("b")

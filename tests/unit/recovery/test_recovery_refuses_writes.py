@@ -9,7 +9,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.commands import Command, PromoteResult
+from services.recovery.core.commands import Command
 from services.recovery.core.model.step import StepKind, StepState, step_on
 from services.recovery.core.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
 from services.recovery.core.plan.steps import promote_step
@@ -45,24 +45,21 @@ def _server(server_id: str, holder: int | None = None) -> Callable[[str], Answer
 
 
 @pytest.mark.parametrize(
-    ("answers", "unpromoted", "problem"),
+    ("answers", "problem"),
     [
-        pytest.param(_server("7"), True, "still read-only: read_only is on", id="stays-read-only"),
-        pytest.param(_server("no number"), False, "unexpected response", id="nonsense"),
-        pytest.param(_server("7", holder=20), True, "session 20 holds the global read lock", id="locked-by-root"),
+        pytest.param(_server("7"), "still read-only: read_only is on", id="stays-read-only"),
+        pytest.param(_server("no number"), "unexpected response", id="nonsense"),
+        pytest.param(_server("7", holder=20), "session 20 holds the global read lock", id="locked-by-root"),
     ],
 )
-async def test_promotion_fails_in_a_known_state(
-    answers: Callable[[str], Answer], unpromoted: bool, problem: str
-) -> None:
+async def test_promotion_fails_in_a_known_state(answers: Callable[[str], Answer], problem: str) -> None:
     with mysql_stand_in(answers) as server:
         chosen, failed = replace(replica("a"), key=server.key, version="8.4.2"), primary()
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", "")))
         command = Command(promote_step(chosen, failed), RECOVERY, chosen)
         result = await executor.execute(command, FakeLease(7, renewed=timedelta(hours=1)).guard())
         executor.stop()
-    told = isinstance(result, PromoteResult) and result.unpromoted
-    assert (result.state, told) == (StepState.FAILED, unpromoted), result.error
+    assert result.state is StepState.FAILED, result.error
     assert problem in result.error
     assert ("SET GLOBAL read_only = OFF" in server.statements) is ("read_only is on" in problem)
 

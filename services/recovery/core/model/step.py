@@ -114,9 +114,12 @@ class Step:
     def enables_writes(self) -> bool:
         return any(operation.enables_writes for operation in self.operations)
 
-    @property
-    def discards_relay_log(self) -> bool:
-        return any(operation.discards_relay_log for operation in self.operations)
+    def discards_relay_log(self, before: Instance) -> bool:
+        for operation in self.operations:
+            if operation.discards_relay_log(before):
+                return True
+            before = operation.apply(before)
+        return False
 
     @property
     def repeatable(self) -> bool:

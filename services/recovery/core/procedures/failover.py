@@ -15,7 +15,7 @@ from typing import Final
 
 from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
 from services.recovery.core.model.plan import CandidateVerdict, Plan, PlanRefusal
-from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.plan.failover import plan_adoption
 from services.recovery.core.plan.planning import decide
 from services.recovery.core.plan.steps import (
@@ -151,14 +151,14 @@ def _require_no_needless_loss(run: Run, plan: Plan, setbacks: Setbacks) -> None:
 def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     """Promote the chosen replica; return None, and add the reason to the setbacks, if that fails."""
     successor, interim = run.successor, run.recovery.interim
-    promote = promotion_step(run, run.old_primary)
+    promote, unfrozen = promotion_step(run, run.old_primary), _unfrozen(run)
 
     if successor.sources and not run.was_promoted(successor):
         # The most advanced replica applies its relay log. A preferred one then fetches the rest from it.
         first = run.server(interim) if interim else successor
         fetch = catch_up_step(successor, run.recovery.source_before(successor.key), interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
-        is_quick = applied_all(first, run.recovery.source_before(first.key))
+        is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
         drained = yield from execute(
             drain_step(first), then=fetch or (promote if is_quick else None), longest=_time_left(run)
         )
@@ -173,6 +173,8 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
             setbacks.passed_over.add(successor.key)
             return None
 
+    if unfrozen:  # They could reconnect to the old primary, and acknowledge commits that the stated loss omits.
+        yield Together(freeze_steps(list(map(run.server, unfrozen)), run.recovery.failed))
     promoted = yield from execute(promote)
     if promoted.done:
         return promoted
@@ -183,6 +185,12 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     else:
         setbacks.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
     return None
+
+
+def _unfrozen(run: Run) -> list[InstanceKey]:
+    """Return the replicas whose freeze has left the IO thread running."""
+    freezes = {step.instance: step for step in run.recovery.steps if step.kind is StepKind.FREEZE}
+    return [key for key, step in freezes.items() if key and step.state is StepState.DONE and step.remaining_statements]
 
 
 def _time_left(run: Run) -> timedelta | None:

@@ -49,6 +49,7 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.operations import StopReplica
 from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
@@ -290,10 +291,15 @@ class RecoveryMachine:
             everything: Also those with a recent reading, to confirm an objection.
         """
         run = self.run
-        if step.instance is None or not (step.enables_writes or step.discards_relay_log):
+        if step.instance is None:
             return []
         if not step.enables_writes and not everything:
-            return [] if step.instance in run.read_times else [run.server(step.instance)]
+            server, read_time = run.server(step.instance), run.read_times.get(step.instance)
+            if step.discards_relay_log(server):
+                return [] if read_time else [server]
+            # Its applier may have failed since it was read.
+            may_discard = step.discards_relay_log(StopReplica().apply(server))
+            return [server] if may_discard and (read_time is None or run.now - read_time > _FRESH) else []
         due_servers = []
         for member in run.situation().cluster:
             read_time, discovered = run.read_times.get(member.key), instance_of(run.snapshot, member.key).reading
@@ -308,7 +314,9 @@ class RecoveryMachine:
 
     def objection(self, step: Step) -> GuardResult | None:
         """Return the result of a step that would break an invariant; None: it may be executed."""
-        if step.instance is None or not (step.enables_writes or step.discards_relay_log):
+        if step.instance is None or not (
+            step.enables_writes or step.discards_relay_log(self.run.server(step.instance))
+        ):
             return None
         situation, server, recovery = self.run.situation(), self.run.server(step.instance), self.recovery
 
@@ -547,7 +555,9 @@ def _discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:
     """Return the sources of the channels whose relay logs a step deletes."""
     untouched = step.apply(server).channels if len(server.channels) > 1 else ()
     return [
-        channel.source for channel in server.channels_in_use if step.discards_relay_log and channel not in untouched
+        channel.source
+        for channel in server.channels_in_use
+        if step.discards_relay_log(server) and channel not in untouched
     ]
 
 

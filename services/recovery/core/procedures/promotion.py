@@ -10,7 +10,7 @@ from services.recovery.core import sequences
 from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.operations import EnableEvent, SetReadOnly, undo_of
+from services.recovery.core.operations import EnableEvent, RefuseAllWrites, SetReadOnly, dialect_of, undo_of
 from services.recovery.core.plan.steps import (
     end_downtime_steps,
     follow_step,
@@ -41,11 +41,17 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
     writers = (run.server(writer.instance) for writer in possible_writers(situation, besides) if writer.waiver is None)
     yield Together(
         [
-            step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)])
+            step_on(server, StepKind.MAKE_READ_ONLY, [_refuse_writes(server)])
             for server in writers
             if server.key != situation.failed and server.takes_writes and not situation.acts_as_primary(server)
         ]
     )
+
+
+def _refuse_writes(replica: Instance) -> SetReadOnly:
+    """Return the mildest operation that stops writes on a replica; `read_only` of MariaDB exempts administrators."""
+    is_bypassed = replica.read_only and dialect_of(replica).mariadb
+    return RefuseAllWrites(replicates=True) if is_bypassed else SetReadOnly(True)
 
 
 def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
