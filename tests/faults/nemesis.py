@@ -169,9 +169,11 @@ class Nemesis:
     async def fill_connections(self, server: Server) -> None:
         self._mark_down(server)
         self._undo.push_async_callback(self._set_connection_limit, server, await server.variable("max_connections"))
-        await self._set_connection_limit(server, str(_FEW_CONNECTIONS))
+        # The limit leaves room once these sessions have ended; otherwise it could not be raised again.
+        (connected,) = await server.sql("SHOW GLOBAL STATUS LIKE 'Threads_connected'")
+        await self._set_connection_limit(server, str(int(connected["Value"]) + _FEW_CONNECTIONS))
         with contextlib.suppress(*SQL_ERRORS):
-            for _ in range(_FEW_CONNECTIONS):
+            for _ in range(2 * _FEW_CONNECTIONS):
                 await self._undo.enter_async_context(server.session(account=self._sites.credentials.app))
 
     async def switchover(self, replica: Server) -> None:

@@ -8,6 +8,7 @@ the reason.
 
 from __future__ import annotations
 
+import errno
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
@@ -203,6 +204,30 @@ def without_writer(
         uuids = {former.server_uuid for former in primary.former if former.server_uuid} - {primary.server_uuid}
         writers = (server for uuid in sorted(uuids) for server in _with_uuid(snapshot, uuid) if server.takes_writes)
         yield primary, tuple(writer for writer in writers if not _is_followed(snapshot, writer))
+
+
+def deserted_primaries(
+    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
+) -> Iterator[tuple[PublishedPrimary, Instance]]:
+    """Yield failed primaries that have no reachable replica left, each with a member that is writable instead.
+
+    An operator may have promoted the only replica. No finding starts the failover that adopts it, because no replica
+    can confirm the failure; so the primary must have ended, or have been silent for a while.
+    """
+    for entry in primaries.values():
+        failed = snapshot.instances.get(entry.endpoint)
+        if failed is None or not failed.reading.has_failed or failed.group is not None:
+            continue
+        if any(replica.reading.last_check_valid for replica in snapshot.direct_replicas(failed.key)):
+            continue
+        has_ended = failed.reading.error_number == errno.ECONNREFUSED
+        for member in snapshot.members(entry.cluster_id):
+            if (
+                member.leads
+                and not _is_followed(snapshot, member)
+                and (has_ended or _contradicts(member, failed.reading.last_seen_time))
+            ):
+                yield entry, member
 
 
 def waiting_formers(

@@ -24,6 +24,7 @@ from typing import Final, Self
 
 from services.recovery.core.directory import (
     absent_formers,
+    deserted_primaries,
     is_present,
     locked_out_primaries,
     returned_primaries,
@@ -39,6 +40,7 @@ from services.recovery.core.gates.earlier_recoveries import (
 )
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
@@ -86,6 +88,9 @@ class FormerPrimaries:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
         for primary, writers in without_writer(topology, node_state.primaries):
             self._reconcile_cluster(primary, writers)
+        for primary, writer in deserted_primaries(topology, node_state.primaries):
+            if self._is_check_due(primary) and not self._held_back(primary):
+                self._recoveries.start(primary.cluster_id, partial(self._adopt, primary, writer))
         left_behind = stranded_replicas(topology, node_state.primaries)
         for primary, instance in (*waiting_formers(topology, node_state.primaries), *left_behind):
             if self._may_rejoin(primary, instance):
@@ -98,14 +103,40 @@ class FormerPrimaries:
                 if not self._is_left_alone(primary, instance):
                     self._recoveries.note_return(instance)
             return
-        now, last = utc_now(), self._last_check.get(primary.cluster_id)
-        if last is not None and now < last + _PAUSE:
+        if not self._is_check_due(primary):
             return
-        self._last_check[primary.cluster_id] = now
         if writers:
             self._recoveries.start(primary.cluster_id, partial(self._fence_without_primary, primary, writers))
         elif recovery := self._after_restart(primary):
             self._recoveries.start(primary.cluster_id, partial(self._run_if_as_started, recovery))
+
+    def _is_check_due(self, primary: PublishedPrimary) -> bool:
+        now, last = utc_now(), self._last_check.get(primary.cluster_id)
+        if last is not None and now < last + _PAUSE:
+            return False
+        self._last_check[primary.cluster_id] = now
+        return True
+
+    async def _adopt(self, primary: PublishedPrimary, writer: Instance) -> None:
+        """Run the failover that adopts a server, if an operator has made it writable and it lacks nothing known."""
+        recovery = self._failover(primary, f"the primary has failed, and an operator has promoted {writer.key}")
+        adoption = self._plan_if_due(recovery)
+        if adoption and not adoption.loss.gtid_set and not await self._node.executor.is_as_started(writer):
+            await self._recoveries.run(recovery)
+
+    def _failover(self, primary: PublishedPrimary, description: str) -> Recovery:
+        recovery = reopening(self._node, primary)
+        return replace(
+            recovery, kind=RecoveryKind.DEAD_PRIMARY, orchestrator_code="DeadMaster", description=description
+        )
+
+    def _plan_if_due(self, recovery: Recovery) -> Plan | None:
+        """Return the plan of a recovery; None if it is a refusal, or the last attempt has failed too recently."""
+        again_at = tried_again_at(tuple(self._state.records.values()), recovery.failed, recovery.kind)
+        if again_at is not None and utc_now() <= again_at:
+            return None
+        planned = plan(replace(self._node.situation(recovery.failed, automatic=True), kind=recovery.kind))
+        return planned if planned.chosen else None
 
     async def _fence_without_primary(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Fence former primaries that started writable, although the current primary is not writable either."""
@@ -125,13 +156,8 @@ class FormerPrimaries:
         if lost := why_abandons(situation, instance):
             if self._held_back(primary):
                 return None
-            description = f"the primary has lost transactions in a restart: {lost}"
-            recovery = replace(
-                recovery, kind=RecoveryKind.DEAD_PRIMARY, orchestrator_code="DeadMaster", description=description
-            )
-        again_at = tried_again_at(tuple(self._state.records.values()), instance.key, recovery.kind)
-        is_due = again_at is None or utc_now() > again_at
-        return recovery if is_due and plan(replace(situation, kind=recovery.kind)).chosen else None
+            recovery = self._failover(primary, f"the primary has lost transactions in a restart: {lost}")
+        return recovery if self._plan_if_due(recovery) else None
 
     async def _run_if_as_started(self, recovery: Recovery) -> None:
         instance = self._state.snapshot.instances.get(recovery.failed)
