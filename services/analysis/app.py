@@ -233,7 +233,10 @@ class AnalysisApp:
             since, pass_time = pass_time, self._clock()
             self._publish(self._analyst.matured(since, pass_time))
             self._analyst.note_doubts()
+            self._analyst.note_time(pass_time, connected=bool(self._alive))
             for _ in range(self._analyst.clusters_due):  # Later ones wait for the next pass.
+                if not self._analyst.clusters_due:
+                    break
                 self._publish(self._analyst.review(self._clock(), FULL_PASS_SLICE))
                 await asyncio.sleep(0)
             left = left or self._analyst.known()
@@ -343,7 +346,7 @@ class AnalysisApp:
         Raises:
             WatcherTooSlow: The client reads too slowly and has missed changes.
         """
-        return self._watch(self._watchers, lambda: FindingChanges(self._analyst.revision, self._analyst.reported()))
+        return self._watch(self._watchers, self._analyst.everything)
 
     def watch_verdicts(self) -> AsyncGenerator[VerdictChanges | None, None]:
         """Yield the verdicts of this node on all instances, then every change; otherwise as `watch_findings`."""

@@ -254,6 +254,7 @@ def changes_to_proto(
         changed=[reported_to_proto(finding, now) for finding in changes.changed],
         ended=[_endpoint(key) for key in changes.ended],
         staleness=age,
+        clusters=changes.clusters,
     )
 
 

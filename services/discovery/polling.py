@@ -466,8 +466,9 @@ class Poller:
         self._wake_if_due()
 
     def _should_track(self, result: ProbeResult) -> bool:
-        """Return whether an endpoint becomes known: it responded, or a replica reports it as its source."""
-        return isinstance(result.outcome, Instance) or bool(self._topology.replicas(result.key))
+        """Return whether an endpoint becomes known: it responded, is a seed, or is the source of a replica."""
+        key = result.key
+        return isinstance(result.outcome, Instance) or self._frontier.is_seed(key) or self._topology.has_replicas(key)
 
     def _follow(self, instance: Instance, result: ProbeResult) -> None:
         if isinstance(result.outcome, ProbeFailure):
@@ -476,6 +477,9 @@ class Poller:
             self._add(key, result.finished_ns)
             if not self._ready.is_set():
                 self._first_round.add(key)
+        unread = self._frontier.unread(instance, self.failures)
+        if unread != instance.unread_endpoints:
+            self._publisher.publish(self._topology.note_unread(instance.key, unread, result.finish_time), urgent=False)
 
     def _check_ready(self) -> None:
         if not self._first_round and not self._ready.is_set():

@@ -87,3 +87,15 @@ async def _published(suite: Suite, successor: LabInstance) -> bool:
         assert entry is not None, f"{node.name} does not name {successor.endpoint}"
         assert entry.epoch == 2, entry
     return True
+
+
+async def assert_conditions(node: SuiteNode, reasons: set[str], *, within: float = 40) -> None:
+    """Wait until the conditions of analysis that are not true have exactly these reasons."""
+
+    async def reached() -> bool:
+        clusters = await node.conditions()
+        untrue = [condition for conditions in clusters.values() for condition in conditions if condition.reason]
+        assert {condition.reason for condition in untrue} == reasons, [condition.evidence for condition in untrue]
+        return bool(clusters)
+
+    await eventually(reached, within=within, retry_on=grpc.aio.AioRpcError)

@@ -172,6 +172,13 @@ class SuiteNode:
         answer = await self.analysis.ListFindings(analysis_pb2.ListFindingsRequest(), timeout=_CALL_TIMEOUT_S)
         return list(answer.findings)
 
+    async def conditions(self) -> dict[str, list[analysis_pb2.Condition]]:
+        """Return the conditions that analysis derives, by cluster id."""
+        call = self.analysis.WatchFindings(analysis_pb2.WatchFindingsRequest(), timeout=10)
+        first = await anext(aiter(call))
+        call.cancel()
+        return {cluster.cluster_id: list(cluster.conditions) for cluster in first.clusters}
+
     async def audit_records(self) -> list[audit_pb2.AuditRecord]:
         """Return who changed what, the newest last."""
         stub = audit_pb2_grpc.AuditServiceStub(self.channel(Service.CONSENSUS))

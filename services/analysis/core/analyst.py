@@ -12,9 +12,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions
+
 from services.analysis.core.changelog import Changelog
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
-from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
+from services.analysis.core.evidence import STALE, WAIT, PeerVerdicts, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
 from services.analysis.core.kinds import FindingKind, Notice, StructureWarning, severity_of
 from services.analysis.core.memory import Memory
@@ -29,7 +31,7 @@ from services.analysis.core.model import (
     TopologyProgress,
     Verdicts,
 )
-from services.analysis.core.notices import Reviewer
+from services.analysis.core.notices import Reviewer, reported_notices
 from services.analysis.core.outages import LostCenter, lost_among
 from services.analysis.core.registry import Consequences, EndedRecovery, RegistryView, limits_under, limits_with_policy
 from services.analysis.core.rules import judge, trace, trace_warnings, warn
@@ -89,7 +91,7 @@ class Analyst:
                 touched = set(filter(self._depends_on_positions, self._view.renew(changed)))
                 for instance in changed:
                     self._note(instance)
-                self._reviewer.note_moved(update.key for update in updates if update.positions is not None)
+                self._reviewer.note_moved(instance.key for instance in changed)
                 return self._judge(touched, now, review=False)
             case TopologySnapshot():
                 clusters = self._view.clusters.keys() | event.clusters.keys()
@@ -98,6 +100,8 @@ class Analyst:
                 self.synced = True
             case TopologyDelta():
                 clusters = event.removed_cluster_ids  # The members of a changed one are among `touched`.
+                # Before the change, for the clusters that these instances leave.
+                self._reviewer.note((*event.removed_instances, *(server.key for server in event.changed_instances)))
                 touched = self._view.change(event)
                 changed = list(event.changed_instances)
         for instance in changed:
@@ -126,13 +130,13 @@ class Analyst:
     def matured(self, since: datetime, now: datetime) -> FindingChanges | None:
         """Return the findings that have stopped being pending after `since`: watchers must receive them again."""
         held: Iterable[Reported] = (*self._findings.values(), *self._reviewer.notices.all())
-        return self._changes(
-            {
-                finding.instance
-                for finding in held
-                if is_pending(finding, max(since, finding.detect_time or since)) and not is_pending(finding, now)
-            }
-        )
+        keys = {
+            finding.instance
+            for finding in held
+            if is_pending(finding, max(since, finding.detect_time or since)) and not is_pending(finding, now)
+        }
+        self._reviewer.note(keys)
+        return self._changes(keys)
 
     def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
         touched = self._within(self._registry_view.take(registry, now))
@@ -200,16 +204,25 @@ class Analyst:
         """Schedule a review of the clusters on which nodes may disagree."""
         self._reviewer.note_doubts(self._kinds())
 
+    def note_time(self, now: datetime, *, connected: bool) -> None:
+        """Schedule a review of the clusters whose conditions change with time; `connected`: to discovery."""
+        stale = not connected or self.evidence_time is None or now - self.evidence_time > STALE
+        self._reviewer.note_time(now, stale=stale)
+
+    def everything(self) -> FindingChanges:
+        """Return all findings and conditions, as the first message of a stream."""
+        return FindingChanges(self.revision, self.reported(), clusters=self._reviewer.conditions())
+
     def review(self, now: datetime, most: int = 200) -> FindingChanges | None:
         """Check clusters in which anything has changed; return the changes of findings.
 
         Args:
             most: Stop after this many instances, which takes a few milliseconds; the next call continues.
         """
-        changed = self._reviewer.review(self._kinds(), self._limits, now, most)
+        changed, clusters = self._reviewer.review(self._findings, self._limits, now, most)
         for notice in self._reviewer.notices.ended():
             self.changelog.note_ended(notice, now)
-        return self._changes(changed)
+        return self._changes(changed, clusters)
 
     def _kinds(self) -> Mapping[InstanceKey, FindingKind]:
         return {
@@ -272,9 +285,8 @@ class Analyst:
     def notices(self, now: datetime, cluster_ids: Iterable[str] | None = None) -> tuple[Notice, ...]:
         """Return the current notices by cluster, in the order of checks."""
         chosen = sorted(self._view.clusters if cluster_ids is None else cluster_ids)
-        judged = self._kinds()
-        by_cluster = (self._reviewer.check(cluster_id, judged, self._limits, now) for cluster_id in chosen)
-        return tuple(notice for notices in by_cluster for notice in notices)
+        views = (self._reviewer.view_of(cluster_id, self._findings, self._limits, now) for cluster_id in chosen)
+        return tuple(notice for view in views for notice in reported_notices(view, self._limits))
 
     def verdict(self, key: InstanceKey, now: datetime) -> Verdict | None:
         """Return the verdict on an instance, even an unreported one; None if it is unknown or not analysed."""
@@ -372,16 +384,21 @@ class Analyst:
                 self._findings[key] = after
                 self._note_wait(after)
                 changed.add(key)
+        self._reviewer.note(changed)
         return self._changes(changed)
 
-    def _changes(self, keys: Collection[InstanceKey]) -> FindingChanges | None:
+    def _changes(
+        self, keys: Collection[InstanceKey], clusters: Sequence[ClusterConditions] = ()
+    ) -> FindingChanges | None:
         """Return all findings and notices of the instances for which any of them changed."""
-        if not keys:
+        if not keys and not clusters:
             return None
         self.revision += 1
         findings = {key: self._findings_of(key) for key in keys}
         changed = sorted((finding for held in findings.values() for finding in held), key=place_of)
-        return FindingChanges(self.revision, tuple(changed), tuple(sorted(key for key in keys if not findings[key])))
+        return FindingChanges(
+            self.revision, tuple(changed), tuple(sorted(key for key in keys if not findings[key])), tuple(clusters)
+        )
 
     def _findings_of(self, key: InstanceKey) -> tuple[Reported, ...]:
         finding = self._findings.get(key)

@@ -193,7 +193,7 @@ def remedy(kind: FindingKind, instance: InstanceKey) -> str:
     advice = way_out(kind)
     if advice:
         return advice
-    return f"primacy recover {instance}; `primacy blockers` shows why it does not start automatically"
+    return f"`primacy recover {instance}`; `primacy blockers` shows why it does not start automatically"
 
 
 def way_out(kind: FindingKind) -> str:

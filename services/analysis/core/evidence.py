@@ -211,6 +211,11 @@ class PeerVerdicts:
             return ()
         return (Observer(self._node, ObserverStanding.AGREES, kind.orchestrator_code, since), *observers)
 
+    def actionable_among(self, keys: Sequence[InstanceKey]) -> set[InstanceKey]:
+        """Return those of some instances for which a responding node reports an actionable finding."""
+        heard = [peer.verdicts for peer in self._peers.values() if peer.heard]
+        return {key for verdicts in heard for key in keys if key in verdicts and verdicts[key][0].actionable}
+
     def instances(self) -> Iterator[InstanceKey]:
         """Yield every instance for which a responding node reports an actionable finding."""
         for peer in self._peers.values():

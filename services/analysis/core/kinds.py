@@ -196,10 +196,13 @@ class NoticeKind(enum.Enum):
 
     NO_WRITABLE_PRIMARY = "no server accepts writes"
     TRANSACTIONS_LOST = "the primary lacks transactions that a client may rely on"
+    PRIMARY_REWOUND = "the position of a primary went backwards"
     SEVERAL_PRIMARIES = "several servers accept writes"
     UNPUBLISHED_WRITER = "a server other than the published primary accepts writes"
     SERVER_DOWN = "a server does not respond"
     PROBER_REFUSED = "a server cannot be read because of the configuration of primacy"
+    SERVER_UNMONITORED = "a replica or a group member was never read"
+    GROUP_MEMBER_NOT_ONLINE = "a member of a group is not online"
     GREY_FAILURE = "a server responds but is impaired"
     REPLICA_BROKEN = "replication has stopped with an error"
     REPLICA_NOT_RECEIVING = "a replica receives nothing"
@@ -210,8 +213,9 @@ class NoticeKind(enum.Enum):
     ERRANT_TRANSACTIONS = "a server has transactions that its primary lacks"
     CAN_REJOIN = "a former primary does not replicate"
     DETACHED = "a replica has no source"
-    SEMI_SYNC_WITHOUT_SPARE = "if one more replica fails, commits wait"
+    DURABILITY_REDUCED = "commits wait for fewer replicas than before"
     SEVERAL_WRITABLE = "a replica is not read-only"
+    SEMI_SYNC_WITHOUT_SPARE = "if one more replica fails, commits wait"
     REPLICA_UNFIT = "a replica may not be promoted"
     SEEN_TWICE = "two servers have the same server UUID"
     SLOW_TIMERS = "a replica detects the loss of its source late"
@@ -220,6 +224,21 @@ class NoticeKind(enum.Enum):
 
 
 AnyKind = FindingKind | NoticeKind
+
+
+def code_of(kind: enum.Enum) -> str:
+    """Return the code of a problem as all output spells it: `replica-broken`."""
+    return kind.name.lower().replace("_", "-")
+
+
+class Claim(enum.Enum):
+    """What a condition of a cluster claims; see `Condition.Type` in `analysis.proto`."""
+
+    MONITORED = enum.auto()
+    WRITABLE = enum.auto()
+    REPLICATING = enum.auto()
+    CONSISTENT = enum.auto()
+    DURABLE = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,13 +251,17 @@ class Rating:
 
     severity: Severity
     patience: timedelta = timedelta()
+    contradicts: Claim | None = None
+
+    def against(self, claim: Claim) -> Rating:
+        return Rating(self.severity, self.patience, claim)
 
 
 def _seconds(severity: Severity, seconds: float) -> Rating:
     return Rating(severity, timedelta(seconds=seconds))
 
 
-_OUTAGE: Final = _seconds(Severity.CRITICAL, 5)
+_OUTAGE: Final = _seconds(Severity.CRITICAL, 5).against(Claim.WRITABLE)
 """A switchover blocks writes for less time. An automatic failover takes less than 1 s, or 4 s if a host disappears."""
 _RESTART: Final = _seconds(Severity.WARNING, 15)
 """A restarted server is available again within this time."""
@@ -248,27 +271,34 @@ _F: Final = FindingKind
 _N: Final = NoticeKind
 
 _RATINGS: Final[Mapping[AnyKind, Rating]] = {
+    **{kind: _RESTART.against(Claim.REPLICATING) for kind in _F if kind.name.endswith("NOT_REPLICATING")},
+    **{kind: _RESTART.against(Claim.MONITORED) for kind in _F if kind.name.startswith(("DEAD_", "UNREACHABLE_"))},
     _N.NO_WRITABLE_PRIMARY: _OUTAGE,
-    _N.TRANSACTIONS_LOST: _seconds(Severity.CRITICAL, 2),
-    _N.SEVERAL_PRIMARIES: _seconds(Severity.CRITICAL, 2),
+    _N.TRANSACTIONS_LOST: _seconds(Severity.CRITICAL, 2).against(Claim.CONSISTENT),
+    _N.SEVERAL_PRIMARIES: _seconds(Severity.CRITICAL, 2).against(Claim.WRITABLE),
     _N.UNPUBLISHED_WRITER: _OUTAGE,
-    _N.SERVER_DOWN: _RESTART,
-    _N.PROBER_REFUSED: _WARNING,
+    _N.PRIMARY_REWOUND: Rating(Severity.CRITICAL).against(Claim.CONSISTENT),
+    _N.SERVER_UNMONITORED: _RESTART.against(Claim.MONITORED),
+    _N.GROUP_MEMBER_NOT_ONLINE: _RESTART.against(Claim.REPLICATING),
+    _N.DURABILITY_REDUCED: _WARNING.against(Claim.DURABLE),
+    _N.SEVERAL_WRITABLE: _RESTART.against(Claim.WRITABLE),
+    _N.SERVER_DOWN: _RESTART.against(Claim.MONITORED),
+    _N.PROBER_REFUSED: _WARNING.against(Claim.MONITORED),
     _N.GREY_FAILURE: _WARNING,
-    _N.REPLICA_BROKEN: _seconds(Severity.WARNING, 2),
-    _N.REPLICA_NOT_RECEIVING: _RESTART,
-    _N.REPLICA_NOT_APPLYING: _RESTART,
-    _N.REPLICA_STRANDED: _RESTART,
-    _N.REPLICA_LAGS: _WARNING,
+    _N.REPLICA_BROKEN: _seconds(Severity.WARNING, 2).against(Claim.REPLICATING),
+    _N.REPLICA_NOT_RECEIVING: _RESTART.against(Claim.REPLICATING),
+    _N.REPLICA_NOT_APPLYING: _RESTART.against(Claim.REPLICATING),
+    _N.REPLICA_STRANDED: _RESTART.against(Claim.REPLICATING),
+    _N.REPLICA_LAGS: _WARNING.against(Claim.REPLICATING),
     _N.NOT_PROTECTED: _RESTART,
-    _N.ERRANT_TRANSACTIONS: _WARNING,
-    _N.CAN_REJOIN: _RESTART,
-    _N.DETACHED: _RESTART,
+    _N.ERRANT_TRANSACTIONS: _WARNING.against(Claim.CONSISTENT),
+    _N.CAN_REJOIN: _RESTART.against(Claim.REPLICATING),
+    _N.DETACHED: _RESTART.against(Claim.REPLICATING),
     _F.DEAD_PRIMARY: _OUTAGE,
     _F.DEAD_PRIMARY_WITHOUT_REPLICAS: _OUTAGE,
     _F.DEAD_PRIMARY_AND_REPLICAS: _OUTAGE,
     _F.DEAD_PRIMARY_AND_SOME_REPLICAS: _OUTAGE,
-    _F.LOCKED_SEMI_SYNC_PRIMARY: Rating(Severity.CRITICAL),
+    _F.LOCKED_SEMI_SYNC_PRIMARY: Rating(Severity.CRITICAL).against(Claim.WRITABLE),
     _F.READ_ONLY_PRIMARY: _OUTAGE,
     _F.NO_PROBLEM: _INFO,
 }

@@ -13,7 +13,6 @@ from typing import Final, TypeVar
 
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
-from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -70,24 +69,11 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
         )
         if present is None or (former is not None and former.key == present.key):
             continue
-        only_there = None if former is None else alone(former, view)
+        only_there = None if former is None else view.only_on(former)
         lost = _still_lost(claim, only_there, present)
         if lost:
             answers = former is not None and former.reading.last_check_valid
             yield _describe_loss(claim.former if former is None else former.key, lost, present, answers=answers)
-
-
-def alone(instance: Instance, view: ClusterView) -> GtidSet | None:
-    """Return the transactions of a server without a source that its primary lacks; None = unknown."""
-    present = view.primary
-    if (
-        present is None
-        or present.key == instance.key
-        or view.sources[instance.key]
-        or not instance.reading.last_check_valid
-    ):
-        return None
-    return extra_of(instance, present)
 
 
 def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> GtidSet | None:
@@ -110,7 +96,7 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
 
 def _describe_loss(former: InstanceKey, lost: GtidSet, present: Instance, *, answers: bool) -> Seen:
     text = str(lost)
-    noted = f"primacy acknowledge {former} --comment WHY"
+    noted = f"`primacy acknowledge {former} --comment WHY`"
     if not answers:
         remedy = f"start {former}, which may still have them; or accept the loss: {noted}"
     elif present.flavor is Flavor.MARIADB:
@@ -125,6 +111,27 @@ def _describe_loss(former: InstanceKey, lost: GtidSet, present: Instance, *, ans
     return Seen(former, f"{description}: {_shown(text)}", remedy, text)
 
 
+def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
+    """Yield each server whose position went backwards while it was the primary."""
+    for server in view.in_order():
+        if (rewind := server.rewind) is None:
+            continue
+        text = "its position went backwards, as after a restore"
+        text += f": it lost {_shown(rewind.gtid_set)}" if rewind.gtid_set else ""
+        if rewind.reused or not rewind.gtid_set:
+            text += "; replicas may have other rows at the same position"
+            first = "do not just start replication: compare the data, and rebuild the servers that differ"
+        else:
+            first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or rebuild"
+            first += " the replicas"
+        yield Seen(server.key, text, f"{first}; then {start_afresh(server.key)}", rewind.gtid_set)
+
+
+def start_afresh(key: InstanceKey) -> str:
+    """Return the commands that make the current state of a server the one that later states are compared with."""
+    return f"`primacy forget {key}` and `primacy discover {key}`"
+
+
 def _shown(text: str) -> str:
     return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}…"
 
@@ -133,10 +140,12 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
     """Yield each server with errant transactions, which its sources or the primary lack; lost ones are left out."""
     with_losses = {loss.instance for loss in lost_transactions(view)}
     for instance in view.in_order():
-        extra = alone(instance, view)
+        extra = view.only_on(instance)
         errant = str(extra or "") or (_errant_by_lineage(instance, view) if instance.errant_gtid_set else "")
+        if not errant and instance.key in view.context.progress:
+            errant = view.context.progress[instance.key].extra
         if errant and instance.key not in with_losses:
-            remedy = f"compare the data, then primacy errant inject {instance.key}; or rebuild it"
+            remedy = f"compare the data, then `primacy errant inject {instance.key}`; or rebuild it"
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
 
 

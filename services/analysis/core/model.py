@@ -10,6 +10,8 @@ import re
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions
+
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.shared.registry.observers import Observation
@@ -184,11 +186,13 @@ class FindingChanges:
         revision: Grows with every change.
         changed: All findings and notices of the instances with a change, in list order.
         ended: Instances that no longer have a finding or notice, by endpoint.
+        clusters: The clusters whose conditions have changed.
     """
 
     revision: int
     changed: tuple[Reported, ...] = ()
     ended: tuple[InstanceKey, ...] = ()
+    clusters: tuple[ClusterConditions, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

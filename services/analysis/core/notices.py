@@ -1,8 +1,8 @@
 """The notices of all clusters, with their start times and changes, and the checks for weaknesses. No I/O.
 
-A cluster is checked when one of its servers, a registry entry, a recovery or the cluster itself has changed, and while
-nodes may disagree about it. Clusters without changes therefore use no CPU time. The text of a notice may differ at each
-check, such as the current lag. Only its start and its end count as changes.
+A cluster is checked when one of its servers, a registry entry, a recovery or the cluster itself has changed, while
+nodes may disagree about it, and in turn when it has new readings. The text of a notice may differ at each check, such
+as the current lag. Only its start and its end count as changes.
 
 Weaknesses are checked by an ordered table. An unknown value never causes a notice, with one exception: a replica counts
 as unfit for promotion unless it is known to be fit.
@@ -17,10 +17,14 @@ from datetime import datetime
 from itertools import islice
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions
+
+from services.analysis.core.conditions import Conditions
 from services.analysis.core.evidence import PeerVerdicts
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
-from services.analysis.core.model import AnalysisLimits, Verdicts
+from services.analysis.core.model import AnalysisLimits, Finding, Reported, Verdicts
 from services.analysis.core.outages import OUTAGES
+from services.analysis.core.progress import Progress, advance
 from services.analysis.core.registry import EndedRecovery, RegistryView
 from services.analysis.core.replica import in_downtime, is_primary
 from services.analysis.core.view import Check, ClusterContext, ClusterView, Seen, TopologyView, names_of
@@ -40,7 +44,7 @@ def _several_writable(view: ClusterView) -> Iterator[Seen]:
             and not instance.co_primary
         ):
             description = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
-            yield Seen(instance.key, description, f"primacy read-only {instance.key} on")
+            yield Seen(instance.key, description, f"`primacy read-only {instance.key} on`")
 
 
 def _seen_twice(view: ClusterView) -> Iterator[Seen]:
@@ -60,7 +64,7 @@ def _unfit(view: ClusterView) -> Iterator[Seen]:
             reasons = unfit_because(replica)
             if reasons:
                 yield Seen(
-                    replica.key, "; ".join(reasons), f"primacy plan {primary.key} shows what a failover would do"
+                    replica.key, "; ".join(reasons), f"`primacy plan {primary.key}` shows what a failover would do"
                 )
 
 
@@ -122,14 +126,9 @@ WEAKNESSES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
 CHECKS = (*OUTAGES, *WEAKNESSES)
 
 
-def check_cluster(
-    cluster: Cluster,
-    members: Sequence[Instance],
-    context: ClusterContext,
-    checks: Sequence[tuple[NoticeKind, Check]] = CHECKS,
-) -> tuple[Notice, ...]:
+def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
     """Return the notices of a cluster, in the order of the table, then by endpoint."""
-    view = ClusterView(cluster, members, context)
+    cluster, context = view.cluster, view.context
     return tuple(
         Notice(
             kind,
@@ -141,15 +140,31 @@ def check_cluster(
             cluster_alias=cluster.alias,
             downtimed=_in_operator_downtime(view.instances.get(seen.instance), context.now),
         )
-        for kind, check in checks
+        for kind, check in CHECKS
         for seen in check(view)
     )
+
+
+def reported_notices(view: ClusterView, limits: AnalysisLimits) -> list[Notice]:
+    """Return the notices of a cluster, except those about servers that are ignored or in maintenance."""
+    hidden = {server.key for server in view.in_order() if server.maintenance or limits.ignoring(server.key.host)}
+    return [notice for notice in check_cluster(view) if notice.instance not in hidden] if view.instances else []
 
 
 def _in_operator_downtime(instance: Instance | None, now: datetime) -> bool:
     if instance is None or instance.downtime is None:
         return False
     return in_downtime(instance, now) and instance.downtime.by_operator
+
+
+def _acceptance(instance: Instance, limits: AnalysisLimits, now: datetime) -> str:
+    """Return how an operator has accepted the problems of a server; empty = not at all."""
+    if instance.maintenance is not None:
+        return f"{instance.key} is in maintenance: {instance.maintenance.reason}"
+    if instance.downtime is not None and _in_operator_downtime(instance, now):
+        return f"{instance.key} is in downtime: {instance.downtime.reason}"
+    pattern = limits.ignoring(instance.key.host)
+    return "" if pattern is None else f"{instance.key} is ignored by the filter {pattern!r}"
 
 
 class Notices:
@@ -207,10 +222,11 @@ def _by_instance(notices: Iterable[Notice]) -> Mapping[InstanceKey, tuple[Notice
 
 
 _MOVED_PERIODS: Final = 5
+_FEW_CLUSTERS: Final = 10
 
 
 class Reviewer:
-    """Keeps the notices of one topology up to date."""
+    """Keeps the notices and conditions of one topology up to date."""
 
     def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVerdicts, verdicts: Verdicts) -> None:
         """Create a reviewer without notices. It reads the parts of the analyst but does not change them."""
@@ -220,7 +236,10 @@ class Reviewer:
         self._verdicts = verdicts
         self._recoveries: dict[str, dict[str, EndedRecovery]] = {}
         self._due: set[str] = set()
-        self._moved: dict[str, None] = {}  # Clusters with new transactions since their last check.
+        self._moved: dict[str, None] = {}  # Clusters with new readings since their last check.
+        self._progress: dict[str, dict[InstanceKey, Progress]] = {}
+        self._conditions: defaultdict[str, Conditions] = defaultdict(Conditions)
+        self._stale = False
         self.notices = Notices()
 
     def note(self, keys: Iterable[InstanceKey], clusters: Iterable[str] = ()) -> None:
@@ -230,12 +249,23 @@ class Reviewer:
         self._due.update(clusters)
 
     def note_moved(self, keys: Iterable[InstanceKey]) -> None:
-        """Schedule checks after new transactions, but only in clusters where servers may differ in transactions."""
-        for key in keys:
-            instance = self._view.instances.get(key)
-            cluster_id = instance.cluster_id if instance is not None else ""
-            if cluster_id in self._recoveries or any(notice.gtid_set for notice in self.notices.of_cluster(cluster_id)):
-                self._moved[cluster_id] = None
+        """Schedule checks after readings in which only times and positions are new."""
+        self._moved.update((self._view.instances[key].cluster_id, None) for key in keys)
+
+    def note_time(self, now: datetime, *, stale: bool) -> None:
+        """Schedule the checks of clusters whose conditions change with time; `stale`: discovery is silent."""
+        self._due.update(
+            cluster_id
+            for cluster_id, conditions in self._conditions.items()
+            if stale is not self._stale or (conditions.alarm_time is not None and conditions.alarm_time <= now)
+        )
+        self._stale = stale
+
+    def conditions(self) -> tuple[ClusterConditions, ...]:
+        return tuple(
+            ClusterConditions(cluster_id=cluster_id, conditions=conditions.current)
+            for cluster_id, conditions in self._conditions.items()
+        )
 
     def take_recoveries(self, recoveries: Iterable[EndedRecovery]) -> None:
         for recovery in recoveries:
@@ -250,52 +280,65 @@ class Reviewer:
         """Schedule the checks of each second.
 
         These are the clusters in which any node has an actionable finding, because nodes may disagree, and a fifth of
-        those with new transactions, the longest waiting first: most clusters of an old fleet have ended recoveries.
+        those with new readings, the longest waiting first.
         """
-        for cluster_id in list(islice(self._moved, -(-len(self._moved) // _MOVED_PERIODS))):
+        for cluster_id in list(islice(self._moved, max(_FEW_CLUSTERS, len(self._moved) // _MOVED_PERIODS))):
             del self._moved[cluster_id]
             self._due.add(cluster_id)
         doubted = {key for key, kind in judged.items() if kind.actionable} | set(self._peers.instances())
         self.note(doubted)
 
     def review(
-        self, judged: Mapping[InstanceKey, FindingKind], limits: AnalysisLimits, now: datetime, most: int
-    ) -> set[InstanceKey]:
-        """Check the scheduled clusters; return the instances for which a notice started or ended.
+        self, findings: Mapping[InstanceKey, Finding], limits: AnalysisLimits, now: datetime, most: int
+    ) -> tuple[set[InstanceKey], list[ClusterConditions]]:
+        """Check the scheduled clusters; return the instances at which a notice started or ended, and new conditions.
 
         Args:
-            judged: Findings of the decision table; healthy instances are left out.
+            findings: Those of the decision table.
             most: Stop after this many instances; the next call continues.
         """
         changed: set[InstanceKey] = set()
-        looked_at = 0
-        while self._due and looked_at < most:
+        clusters = []
+        while self._due and most > 0:
             cluster_id = self._due.pop()
-            looked_at += len(self._view.members(cluster_id))
-            changed |= self.notices.take(cluster_id, self.check(cluster_id, judged, limits, now), now)
-        return changed
+            view = self.view_of(cluster_id, findings, limits, now)
+            most -= len(view.instances)
+            changed |= self.notices.take(cluster_id, reported_notices(view, limits), now)
+            if not view.instances:
+                del self._progress[cluster_id]
+                if self._conditions.pop(cluster_id, None) is not None:
+                    clusters.append(ClusterConditions(cluster_id=cluster_id))
+                continue
+            reported: list[Reported] = [findings[key] for key in view.context.judged]
+            reported += self.notices.of_cluster(cluster_id)
+            accepted = {server.key: how for server in view.in_order() if (how := _acceptance(server, limits, now))}
+            conditions = self._conditions[cluster_id]
+            if conditions.update(view, reported, accepted, stale=self._stale):
+                clusters.append(ClusterConditions(cluster_id=cluster_id, conditions=conditions.current))
+        return changed, clusters
 
-    def check(
-        self, cluster_id: str, judged: Mapping[InstanceKey, FindingKind], limits: AnalysisLimits, now: datetime
-    ) -> tuple[Notice, ...]:
-        """Return the current notices of a cluster; arguments as for `review`."""
+    def view_of(
+        self, cluster_id: str, findings: Mapping[InstanceKey, Finding], limits: AnalysisLimits, now: datetime
+    ) -> ClusterView:
+        """Return a cluster as input of the checks, after comparing its newest positions."""
         members = self._view.members(cluster_id)
         instances = [self._registry.on(self._view.instances[key], now) for key in members]
-        watched = [
-            instance
-            for instance in instances
-            if instance.maintenance is None and limits.ignoring(instance.key.host) is None
-        ]
+        kinds = ((key, findings[key].kind) for key in members if key in findings)
+        judged = {key: kind for key, kind in kinds if kind is not FindingKind.NO_PROBLEM}
+        progress: dict[InstanceKey, Progress] = {}
         context = ClusterContext(
             now,
             limits.lag,
-            {key: judged[key] for key in members if key in judged},
+            judged,
             self._disagreements(members, judged, now),
             self._past_of(cluster_id),
+            progress,
+            self._view.guests(cluster_id),
         )
-        cluster = self._view.clusters.get(cluster_id) or Cluster(cluster_id, cluster_id)
-        shown = {instance.key for instance in watched}
-        return tuple(notice for notice in check_cluster(cluster, instances, context) if notice.instance in shown)
+        view = ClusterView(self._view.clusters.get(cluster_id) or Cluster(cluster_id, cluster_id), instances, context)
+        progress |= advance(self._progress.get(cluster_id, {}), instances, view.reference, self._view.at, limits.lag)
+        self._progress[cluster_id] = progress
+        return view
 
     def _past_of(self, cluster_id: str) -> Sequence[EndedRecovery]:
         return sorted(self._recoveries.get(cluster_id, {}).values(), key=lambda recovery: recovery.close_time)
@@ -305,7 +348,7 @@ class Reviewer:
     ) -> dict[InstanceKey, tuple[Observer, ...]]:
         """Return the verdicts of all nodes for those instances on which they disagree."""
         actionable = {key for key in members if key in judged and judged[key].actionable}
-        actionable |= set(self._peers.instances()).intersection(members)
+        actionable |= self._peers.actionable_among(members)
         held = {key: self._verdicts.since(key) for key in actionable}
         differing = {
             key: self._peers.differing(key, verdict[0], verdict[1], now)

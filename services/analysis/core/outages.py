@@ -14,14 +14,14 @@ from datetime import timedelta
 from typing import Final
 
 from services.analysis.core.kinds import FindingKind, NoticeKind
-from services.analysis.core.losses import alone, errant_transactions, lost_transactions
+from services.analysis.core.losses import errant_transactions, lost_transactions, rewound_primaries, start_afresh
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import Check, ClusterView, Seen, TopologyView, names_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, Problem
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
-from services.shared.topology.server import Flavor, GroupState
+from services.shared.topology.server import Flavor, GroupMemberState, GroupState
 from services.shared.topology.sources import Upstream, unpromotable_because, upstream_of
 
 _SAY_NO_ANSWER: Final = frozenset(kind for kind in FindingKind if kind.name.startswith(("DEAD_", "UNREACHABLE_")))
@@ -36,6 +36,7 @@ _SAY_UNPROTECTED: Final = frozenset(
 )
 """Findings of the decision table that already report that no replica replicates from a primary."""
 _LOCKED: Final = FindingKind.LOCKED_SEMI_SYNC_PRIMARY
+_SMALLEST_GROUP: Final = 3
 
 OURS: Final = {
     FailureKind.ACCESS_DENIED: ("it refuses the account of primacy", "correct the account or its password"),
@@ -100,16 +101,16 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
                 f"start mysqld at {first.key}",
             )
         held = "`primacy blockers` shows why no automatic recovery starts"
-        return _answer(first, str(first.key)), f"primacy failover {first.key}; {held}"
+        return _answer(first, str(first.key)), f"`primacy failover {first.key}`; {held}"
     if view.context.judged.get(first.key) is _LOCKED:
-        remedy = f"primacy recover {first.key}, or SET GLOBAL rpl_semi_sync_source_enabled = OFF there"
+        remedy = f"`primacy recover {first.key}`, or SET GLOBAL rpl_semi_sync_source_enabled = OFF there"
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
     if first.sources:
         return (
             "every server of the cluster is a replica",
-            f"primacy topology {view.name} shows them; primacy failover promotes one",
+            f"`primacy topology {view.name}` shows them; primacy failover promotes one",
         )
-    return f"{first.key} is read-only", f"primacy read-only {first.key} off"
+    return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
 
 
 def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:
@@ -135,7 +136,7 @@ def _several_primaries(view: ClusterView) -> Iterator[Seen]:
     for primary in single:
         if primary.key != right:
             published = f"; the primary is {right}" if right is not None else ""
-            remedy = f"primacy read-only {primary.key} on; then primacy rejoin {primary.key}"
+            remedy = f"`primacy read-only {primary.key} on`; then `primacy rejoin {primary.key}`"
             yield Seen(primary.key, f"these servers accept writes at the same time: {names}{published}", remedy)
 
 
@@ -148,7 +149,7 @@ def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
         if server.key == primary.key or not server.takes_writes or server.group is not None:
             continue
         published = f"the published primary is {primary.key}"
-        demote = f"primacy read-only {server.key} on; then primacy rejoin {server.key}"
+        demote = f"`primacy read-only {server.key} on`; then `primacy rejoin {server.key}`"
         if not server.writable:
             remedy = "stop these clients, and revoke the privilege that exempts their accounts from read_only"
             yield Seen(server.key, f"clients write to it although it is read-only; {published}", remedy)
@@ -156,7 +157,7 @@ def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
             if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
                 yield Seen(server.key, f"it is writable and has transactions of its own; {published}", demote)
         elif server.leads or not any(channel.io_state is ThreadState.ON for channel in server.channels):
-            remedy = f"to make it the primary: primacy failover {primary.key} --to {server.key}; otherwise {demote}"
+            remedy = f"to make it the primary: `primacy failover {primary.key} --to {server.key}`; otherwise {demote}"
             yield Seen(server.key, f"it is writable and does not replicate, but {published}", remedy)
 
 
@@ -166,13 +167,13 @@ def _down(view: ClusterView) -> Iterator[Seen]:
             continue
         if view.context.judged.get(instance.key) in _SAY_NO_ANSWER:
             continue
-        forget = f"if it is permanently gone: primacy forget {instance.key}"
+        forget = f"if it is permanently gone: `primacy forget {instance.key}`"
         if instance.reading.failure_kind in _USELESS:
             yield Seen(instance.key, _answer(instance), f"remove the cause that the error names; {forget}")
         elif instance.reading.last_seen_time is None:
             yield Seen(instance.key, f"{_answer(instance)}, and never did", f"check its address; {forget}")
         elif _was_replaced(instance, view):
-            remedy = f"start it, then primacy rejoin {instance.key}; {forget}"
+            remedy = f"start it, then `primacy rejoin {instance.key}`; {forget}"
             description = (
                 f"{_answer(instance)} and may have errant transactions; "
                 f"{view.cluster.primary} was promoted in its place"
@@ -194,11 +195,72 @@ def _refused(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, description, f"{reason[1]}; until then a live server may be treated as dead")
 
 
+def _unmonitored(view: ClusterView) -> Iterator[Seen]:
+    """Report the replicas and group members that a server names, and that are not known under any endpoint."""
+    known_ids = {0, *(server.server_id for server in (*view.in_order(), *view.context.guests))}
+    for server in view.in_order():
+        unread = {named.key: named for named in server.unread_endpoints if view.at(named.key) is None}
+        excluded = {key for key, named in unread.items() if named.excluded}
+        excluded_ids = {report.server_id for report in server.replica_reports if report.key in excluded}
+        missing = [
+            report.key
+            for report in server.replica_reports
+            if not report.idle and report.server_id not in known_ids and report.server_id not in excluded_ids
+            # The list of a server that is down may name replicas that were forgotten since.
+            if server.reading.last_check_valid or report.key in unread
+        ]
+        if server.group is not None and server is view.reference:
+            members = [member.key for member in server.group.members if member.key not in excluded]
+            if len(members) > sum(other.group is not None for other in view.in_order()):
+                missing += [key for key in members if key in unread]
+        if missing:
+            why = unread[missing[0]].reason if missing[0] in unread else "another server is known at that endpoint"
+            yield Seen(
+                server.key,
+                f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"
+                + (f" ({why})" if why else ""),
+                f"`primacy discover {missing[0]}`, or with an address that reaches it, and correct its report_host;"
+                " if it is not a server, add it to PRIMACY_DISCOVERY_IGNORE_REPLICAS",
+            )
+
+
+def _not_online(view: ClusterView) -> Iterator[Seen]:
+    for member in view.in_order():
+        group = member.group
+        if group is None or member.sources or not member.reading.last_check_valid:
+            continue
+        if group.state not in (GroupMemberState.ONLINE, GroupMemberState.UNKNOWN):
+            remedy = "wait if it is recovering; otherwise read its error log, and let it join the group again"
+            yield Seen(member.key, f"its state in the group is {group.state.value}", remedy)
+
+
+def required_acknowledgements(primary: Instance) -> int:
+    """Return the number of replicas that should acknowledge each commit: as before, and at least as configured."""
+    state = primary.semi_sync
+    configured = (state.wait_for_replica_count or 0) if state.source_enabled else 0
+    return max(configured, primary.usual_acknowledgement_count)
+
+
+def _less_durable(view: ClusterView) -> Iterator[Seen]:
+    for primary in view.writers:
+        state, required = primary.semi_sync, required_acknowledgements(primary)
+        count = state.acknowledgement_count
+        if count is None or count >= required:
+            continue
+        if state.source_enabled and not count:
+            cause = "too few are connected" if state.source_status else "it has fallen back to asynchronous replication"
+            remedy = "repair the replicas, or enable semi-synchronous replication on more of them"
+        else:
+            cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
+            remedy = f"restore its semi-synchronous settings; if the change is intended: {start_afresh(primary.key)}"
+        yield Seen(primary.key, f"{required} of its replicas should acknowledge each commit, but {cause}", remedy)
+
+
 def _impaired(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
         words = [IMPAIRED[problem] for problem in instance.problems if problem in IMPAIRED]
         if words:
-            switchover = f"primacy switchover {instance.key}, while it still responds"
+            switchover = f"`primacy switchover {instance.key}`, while it still responds"
             remedy = switchover if instance.key == view.cluster.primary else "check its disks, locks and connections"
             yield Seen(instance.key, "; ".join(words), remedy)
 
@@ -219,9 +281,12 @@ def _broken(view: ClusterView) -> Iterator[Seen]:
         number, text, thread = _error(channel)
         if not number:
             continue
-        remedy = f"remove the cause, then primacy replication start {replica.key}"
-        if thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
-            remedy += f"; or skip the transaction: primacy replication skip {replica.key}"
+        remedy = f"remove the cause, then `primacy replication start {replica.key}`"
+        source = view.at(channel.source)
+        if source is not None and source.rewind is not None:
+            remedy = f"do not start it: the position of {source.key} went backwards, so their rows may differ"
+        elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
+            remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
 
 
@@ -234,20 +299,20 @@ def _not_receiving(view: ClusterView) -> Iterator[Seen]:
             if not _was_replaced(source, view):
                 continue  # The problem is its source, which has its own notice.
             description = f"it still replicates from {source.key}, not from the new primary {view.cluster.primary}"
-            remedy = f"primacy rejoin {replica.key}"
+            remedy = f"`primacy rejoin {replica.key}`"
         elif channel.io_state is ThreadState.OFF:
-            description, remedy = "its IO thread is stopped", f"primacy replication start {replica.key}"
+            description, remedy = "its IO thread is stopped", f"`primacy replication start {replica.key}`"
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
             description = f"it cannot connect to {channel.source}{error}"
-            remedy = f"check the network to {channel.source} and the account; or primacy repoint {replica.key}"
+            remedy = f"check the network to {channel.source} and the account; or `primacy repoint {replica.key}`"
         yield Seen(replica.key, description, remedy)
 
 
 def _not_applying(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.OFF and not _error(channel)[0]:
-            remedy = f"primacy replication start {replica.key}"
+            remedy = f"`primacy replication start {replica.key}`"
             yield Seen(replica.key, f"it receives from {channel.source}, and its SQL thread is stopped", remedy)
 
 
@@ -280,17 +345,29 @@ def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: C
         why, first = f"receives nothing from the primary {primary.key}", f"repair replication at {end}, or "
     through = "" if end in view.sources[replica.key] else f" through {view.sources[replica.key][0]}"
     description = f"it replicates from {end}{through}, which {why}: its data is out of date, even if it reports no lag"
-    return Seen(replica.key, description, f"{first}primacy rejoin {replica.key}")
+    return Seen(replica.key, description, f"{first}`primacy rejoin {replica.key}`")
 
 
 def _lagging(view: ClusterView) -> Iterator[Seen]:
+    """Report replicas that are behind by their own account, or by their positions although their threads run."""
+    remedy = "check SHOW PROCESSLIST there for a long transaction or a lock; or raise replica_parallel_workers"
+    reported = set()
     for replica, channel in view.following:
         lag = lag_of(channel)
         if lag is None or lag <= view.context.lag + channel.sql_delay or channel.sql_state is not ThreadState.ON:
             continue
         delay = f"; {_span(channel.sql_delay)} of this is its configured delay" if channel.sql_delay else ""
-        remedy = "check SHOW PROCESSLIST there for a long transaction or a lock; or raise replica_parallel_workers"
+        reported.add(replica.key)
         yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", remedy)
+    for key, progress in view.context.progress.items():
+        if key in reported or (view.sources[key] and not view.instances[key].replicating):
+            continue
+        for source, link in progress.links.items():
+            late = f"the transactions of {source} within {_span(view.context.lag)}, although it reports no problem"
+            if link.received.in_time is False:
+                yield Seen(key, f"it does not receive {late}", f"check its disk, and the network to {source}")
+            elif link.applied.in_time is False:
+                yield Seen(key, f"it does not apply {late}", remedy)
 
 
 def _span(span: timedelta) -> str:
@@ -301,6 +378,12 @@ def _unprotected(view: ClusterView) -> Iterator[Seen]:
     """Report a primary without a promotable replica; a single server without replicas is assumed to be intended."""
     for primary in view.in_order():
         if not primary.leads or primary.key != view.cluster.primary or len(view.instances) < 2:
+            continue
+        if primary.group is not None:
+            online = sum(member.state is GroupMemberState.ONLINE for member in primary.group.members)
+            if primary.group.members and online < _SMALLEST_GROUP:
+                description = f"if it fails now, its group has no majority: {online} members are online"
+                yield Seen(primary.key, description, "start or add members: a group needs three to lose one")
             continue
         replicas = view.replicas_of(primary.key)
         by_gtid = any(channel.gtid_positioning for replica in replicas for channel in replica.channels)
@@ -326,9 +409,9 @@ def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, boo
 
 def _can_rejoin(view: ClusterView) -> Iterator[Seen]:
     for instance, was_primary in _read_only_without_source(view):
-        if was_primary and not alone(instance, view):  # Errant transactions have their own notice.
+        if was_primary and not view.only_on(instance):  # Errant transactions have their own notice.
             description = f"it was the primary before {view.cluster.primary} and has not replicated since then"
-            yield Seen(instance.key, description, f"primacy rejoin {instance.key}")
+            yield Seen(instance.key, description, f"`primacy rejoin {instance.key}`")
 
 
 def _detached(view: ClusterView) -> Iterator[Seen]:
@@ -337,10 +420,10 @@ def _detached(view: ClusterView) -> Iterator[Seen]:
             continue
         if instance.channels:
             source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)
-            remedy = f"primacy reattach {instance.key}, or primacy rejoin {instance.key}"
+            remedy = f"`primacy reattach {instance.key}`, or `primacy rejoin {instance.key}`"
             yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
         else:
-            yield Seen(instance.key, "it has no source", f"primacy rejoin {instance.key}")
+            yield Seen(instance.key, "it has no source", f"`primacy rejoin {instance.key}`")
 
 
 _OWN_THREADS: Final = (_broken, _not_receiving, _not_applying)
@@ -348,10 +431,13 @@ _OWN_THREADS: Final = (_broken, _not_receiving, _not_applying)
 OUTAGES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
     (NoticeKind.NO_WRITABLE_PRIMARY, _no_writer),
     (NoticeKind.TRANSACTIONS_LOST, lost_transactions),
+    (NoticeKind.PRIMARY_REWOUND, rewound_primaries),
     (NoticeKind.SEVERAL_PRIMARIES, _several_primaries),
     (NoticeKind.UNPUBLISHED_WRITER, _unpublished_writers),
     (NoticeKind.SERVER_DOWN, _down),
     (NoticeKind.PROBER_REFUSED, _refused),
+    (NoticeKind.SERVER_UNMONITORED, _unmonitored),
+    (NoticeKind.GROUP_MEMBER_NOT_ONLINE, _not_online),
     (NoticeKind.GREY_FAILURE, _impaired),
     (NoticeKind.REPLICA_BROKEN, _broken),
     (NoticeKind.REPLICA_NOT_RECEIVING, _not_receiving),
@@ -362,6 +448,7 @@ OUTAGES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
     (NoticeKind.ERRANT_TRANSACTIONS, errant_transactions),
     (NoticeKind.CAN_REJOIN, _can_rejoin),
     (NoticeKind.DETACHED, _detached),
+    (NoticeKind.DURABILITY_REDUCED, _less_durable),
 )
 
 

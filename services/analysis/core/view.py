@@ -19,12 +19,16 @@ from typing import Final, NamedTuple, TypeVar
 
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import TopologyDelta
+from services.analysis.core.progress import Progress
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
+from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.observers import Observer
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 _Index = TypeVar("_Index")
@@ -112,6 +116,14 @@ class TopologyView:
         """Return the main endpoint of the server at an endpoint; the same endpoint if the server is unknown."""
         return endpoint if endpoint in self.instances else min(self._owners.get(endpoint, ()), default=endpoint)
 
+    def at(self, endpoint: InstanceKey) -> Instance | None:
+        return self.instances.get(self.known_as(endpoint))
+
+    def guests(self, cluster_id: str) -> list[Instance]:
+        """Return the replicas of the servers of a cluster that belong to another one."""
+        members = self._members.get(cluster_id, set())
+        return [self.instances[key] for member in members for key in self._replica_keys(member) - members]
+
     def direct_replicas(self, source: InstanceKey) -> tuple[Instance, ...]:
         """Return the instances that have `source` as a source, by endpoint, even if their threads are stopped."""
         return tuple(self.instances[key] for key in sorted(self._replica_keys(source), key=_PLACE))
@@ -190,6 +202,8 @@ class ClusterContext:
         judged: Findings of the decision table for its servers; healthy servers are left out.
         disagreements: Instances on which the nodes disagree, with the verdict of each node.
         recoveries: Recoveries of the cluster that have ended, oldest first.
+        progress: What the positions of its replicas prove.
+        guests: Replicas of its servers that have several sources and belong to another cluster.
     """
 
     now: datetime
@@ -197,6 +211,8 @@ class ClusterContext:
     judged: Mapping[InstanceKey, FindingKind] = field(default_factory=dict)
     disagreements: Mapping[InstanceKey, Sequence[Observer]] = field(default_factory=dict)
     recoveries: Sequence[EndedRecovery] = ()
+    progress: Mapping[InstanceKey, Progress] = field(default_factory=dict)
+    guests: Sequence[Instance] = ()
 
 
 class ClusterView:
@@ -248,6 +264,30 @@ class ClusterView:
             for channel in instance.channels
             if channel.names_source
         ]
+
+    @cached_property
+    def writers(self) -> list[Instance]:
+        """The servers that accept writes and should: the primary, co-primaries, members of a multi-primary group."""
+        return [
+            server
+            for server in self.in_order()
+            if server.leads
+            and (server is self.primary or server.co_primary or (server.group and server.group.single_primary is False))
+        ]
+
+    @property
+    def reference(self) -> Instance | None:
+        """The server that members of a group are compared with: the primary, or the first of several."""
+        return self.primary or next(iter(self.writers), None)
+
+    def only_on(self, server: Instance) -> GtidSet | None:
+        """Return the transactions of a server without a source that the primary lacks; None = unknown."""
+        primary = self.primary
+        if primary is None or primary is server or self.sources[server.key] or not server.reading.last_check_valid:
+            return None
+        if server.group is not None and server.group.state is GroupMemberState.ONLINE:
+            return None  # It is ahead whenever it was read later: see `progress`.
+        return extra_of(server, primary)
 
     def feeds(self, key: InstanceKey) -> list[InstanceKey]:
         """Return the direct replicas that still receive from an instance, whatever their other channels do.

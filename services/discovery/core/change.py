@@ -70,6 +70,9 @@ _OWN_DERIVED: Final = (
     "suspicion",
     "grey",
     "channels_left_over",
+    "rewind",
+    "usual_acknowledgement_count",
+    "unread_endpoints",
 )
 """Fields that no server reports: they are derived from all servers or come from the registry."""
 _READING_RENEWED: Final = ("last_attempted_check_time", "last_checked_time", "last_seen_time", "latency", "age")

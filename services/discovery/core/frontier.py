@@ -1,6 +1,6 @@
 """Tracks endpoints that are probed but not known yet, and endpoints that are refused. No I/O, no clock.
 
-An endpoint becomes known when it responds or a replica reports it as its source. Until then it is probed as long as an
+An endpoint becomes known if it responds, is a seed, or is the source of a replica. Until then it is probed while an
 instance refers to it or an operator has requested it, unless a filter of the operator excludes it.
 """
 
@@ -14,11 +14,11 @@ from fnmatch import fnmatchcase
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
 
-from services.discovery.core.model import EndpointIgnored
+from services.discovery.core.model import EndpointIgnored, ProbeFailure
 from services.discovery.core.replica_reports import is_reported_as
 from services.discovery.core.topology import Topology
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, ReportedReplica
+from services.shared.topology.instance import Instance, ReportedReplica, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 
 
@@ -106,6 +106,7 @@ class Forgotten:
         return [key for key in keys if key not in self._until_ns]
 
 
+_BY_ACCOUNT: Final = "ignored by ignore_accounts"
 Patterns = tuple[re.Pattern[str], ...]
 Network = IPv4Network | IPv6Network
 
@@ -145,10 +146,15 @@ class IgnoreFilters:
             return _first(self.sources, str(key), "ignored by ignore_sources")
         return _first(self.replicas, str(key), "ignored by ignore_replicas")
 
+    def excludes(self, key: InstanceKey, named_by: Instance) -> bool:
+        """Return whether an operator has excluded an endpoint that an instance reports, and not only not allowed it."""
+        patterns = (*self.instances, *(self.sources if key in named_by.sources else self.replicas))
+        return any(pattern.search(str(key)) for pattern in patterns)
+
     def refusal_of(self, probed: Instance) -> str:
         """Return why a server is not added to the topology; empty = it is added."""
         users = (channel.settings.user for channel in probed.channels if channel.settings is not None)
-        reasons = (_first(self.accounts, user, "ignored by ignore_accounts") for user in users)
+        reasons = (_first(self.accounts, user, _BY_ACCOUNT) for user in users)
         return next((reason for reason in reasons if reason), "")
 
 
@@ -361,6 +367,19 @@ class Frontier:
         if (until_ns := self._introduces_until_ns.get(instance.key)) is not None:
             self._introduces_until_ns |= dict.fromkeys(allowed[:room], until_ns)
         return allowed[:room]
+
+    def unread(self, instance: Instance, failures: Mapping[InstanceKey, ProbeFailure]) -> tuple[UnreadEndpoint, ...]:
+        """Return the endpoints that an instance names, and at which no instance is known."""
+        unread = []
+        for key in self._topology.neighbours(instance.key):
+            if key not in self._topology.instances and not self._is_further(key):
+                reason = failures[key].problem if key in failures else self._refused.get(key, "")
+                excluded = self._filters.excludes(key, instance) or reason.startswith(_BY_ACCOUNT)
+                unread.append(UnreadEndpoint(key, reason, excluded))
+        return tuple(unread)
+
+    def is_seed(self, key: InstanceKey) -> bool:
+        return key in self._seeds
 
     def _why_not_followed(self, key: InstanceKey, named_by: Instance, now_ns: int) -> str:
         """Return why an endpoint that an instance reports is ignored; empty = it is not.

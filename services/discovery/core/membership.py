@@ -185,7 +185,8 @@ class Membership:
         for key in self._provisional & remembered.keys():
             del remembered[key]
         cluster_id = cluster_id_of(tree.top, top_uuid, remembered, self._directory)
-        if self._graph.get(tree.top) is not None or remembered:
+        unread_seed = not top_uuid and len(tree.depths) == 1 and cluster_id == new_cluster_id(str(tree.top))
+        if not unread_seed and (self._graph.get(tree.top) is not None or remembered):
             self._provisional.difference_update(tree.depths)
             self._aliases.setdefault(cluster_id, str(tree.top))
         else:  # The top of the tree is not known yet: this id is provisional.

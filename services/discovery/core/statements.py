@@ -95,12 +95,14 @@ _GRANTS: Final = {
     "dump_threads": "PROCESS",
     "binary_log": "REPLICATION CLIENT",
     "binlog_events": "REPLICATION SLAVE",
+    "binlog_head": "REPLICATION SLAVE",
 }
 _MARIADB_GRANTS: Final = {
     "replication": "REPLICA MONITOR",
     "replicas": "REPLICATION MASTER ADMIN",
     "binary_log": "BINLOG MONITOR",
     "binlog_events": "BINLOG MONITOR",
+    "binlog_head": "BINLOG MONITOR",
     "dump_threads": "PROCESS",
 }
 _PERFORMANCE_SCHEMA: Final = frozenset(

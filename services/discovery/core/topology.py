@@ -41,9 +41,10 @@ from services.discovery.core.model import (
 from services.discovery.core.naming import LookupResult, Names, Naming, leads_elsewhere
 from services.discovery.core.problems import IdentityProblems, problems_of
 from services.discovery.core.replication_graph import Graph, Roles, edges
+from services.discovery.core.rewinds import may_have_rewound, rewind_of
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance, Problem, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
@@ -79,6 +80,9 @@ class Topology:
         self._suspicions: dict[InstanceKey, Suspicion] = {}
         self._trends: dict[InstanceKey, LatencyTrend] = {}
         self._writes: dict[InstanceKey, GreyState] = {}
+        self._rewinds: dict[InstanceKey, Rewind | None] = {}
+        self._unread: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
+        self._acknowledgements: dict[str, int] = {}  # `Instance.usual_acknowledgement_count` by cluster.
         self._next_registry_change: datetime | None = None  # When the next downtime or maintenance begins or ends.
         self._roles = Roles(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
@@ -90,6 +94,8 @@ class Topology:
             self.instances[instance.key] = instance
             self._read[instance.key] = None
             self._annotations.remember(instance)
+            if instance.usual_acknowledgement_count:
+                self._acknowledgements[instance.cluster_id] = instance.usual_acknowledgement_count
         self.endpoints = Endpoints(self.instances)
         self._membership.place(set(self.instances))
         self._clusters.derive(self._membership.cluster_ids)
@@ -118,6 +124,10 @@ class Topology:
         slow = result.latency > self._limits.slow
         gaps = (*result.gaps, *self._annotations.gaps(key))
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
+        if may_have_rewound(old, result.outcome):
+            primary = old.co_primary or self._is_primary(old)
+            self._rewinds[key] = rewind_of(old, result.outcome, self.replicas(key), now, primary=primary)
+            return self._update(result.outcome, now, reading)
         known = self._as_recent(old)
         if same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading):
             delta = None
@@ -129,6 +139,10 @@ class Topology:
             if delta is not None:
                 return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))
         return self._update(result.outcome, now, reading)
+
+    def _is_primary(self, instance: Instance) -> bool:
+        cluster = self.clusters.get(instance.cluster_id)
+        return cluster is not None and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
         """Return an instance without the problem of an outdated reading, if that is its only problem."""
@@ -172,6 +186,11 @@ class Topology:
         before = self._writes.get(key, GreyState())
         self._writes[key] = after_write(before, number, latency, self._limits.slow, now)
         return self._publish((key,), now) if self._writes[key] != before else Delta()
+
+    def note_unread(self, key: InstanceKey, endpoints: tuple[UnreadEndpoint, ...], now: datetime) -> Delta:
+        """Record the endpoints that a known instance names, and at which no instance is known."""
+        self._unread[key] = endpoints
+        return self._publish((key,), now)
 
     def note_name(self, host: str, answer: LookupResult, now: datetime) -> Delta:
         """Record the DNS result of a host."""
@@ -246,6 +265,10 @@ class Topology:
         self._suspicions.pop(key, None)
         self._trends.pop(key, None)
         self._writes.pop(key, None)
+        self._rewinds.pop(key, None)
+        self._unread.pop(key, None)
+        if old.leads:
+            self._acknowledgements.pop(old.cluster_id, None)
         self._peers.pop(key, None)
         self._read.pop(key, None)
         self._elsewhere.discard(key)
@@ -308,7 +331,7 @@ class Topology:
             known = self.instances[old]
             self._membership.enter(key, known.cluster_id)
             self._annotations.remember(altered(known, key=key))
-            self.instances[key] = Instance(key, first_seen_time=known.first_seen_time)
+            self.instances[key] = Instance(key, first_seen_time=known.first_seen_time, rewind=known.rewind)
 
     def has_replicas(self, key: InstanceKey) -> bool:
         """Return whether any known instance replicates from an endpoint."""
@@ -489,6 +512,9 @@ class Topology:
             other_cluster_ids=self._membership.other_clusters(instance),
             other_endpoints=self.endpoints.others(instance.key),
             addresses=self.names.addresses(instance.key.host) or instance.addresses,
+            rewind=self._rewinds.get(instance.key, published.rewind),
+            unread_endpoints=self._unread.get(instance.key, published.unread_endpoints),
+            usual_acknowledgement_count=self._usual_acknowledgements(instance, cluster_id, co_primary=co_primary),
             problems=(),
             **facts,
         )
@@ -497,6 +523,16 @@ class Topology:
             derived = altered(derived, grey=grey)
         problems = self._problems(derived, now)
         return altered(derived, problems=problems) if problems else derived
+
+    def _usual_acknowledgements(self, instance: Instance, cluster_id: str, *, co_primary: bool) -> int:
+        """Return `Instance.usual_acknowledgement_count`, which a new reading of a writable primary can raise."""
+        if instance.sources and not co_primary:
+            return 0
+        usual = self._acknowledgements.get(cluster_id, 0)
+        count = instance.semi_sync.acknowledgement_count or 0
+        if count > usual and instance.writable:
+            usual = self._acknowledgements[cluster_id] = count
+        return usual
 
     def _first_seen(self, instance: Instance, now: datetime) -> datetime | None:
         published = self.instances.get(instance.key)

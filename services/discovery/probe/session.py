@@ -12,6 +12,7 @@ from services.discovery.core import observe
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
+from services.discovery.core.rewinds import gtids_at_start, has_restarted, select_log_head
 from services.discovery.core.statements import MANDATORY, further_statements, gap, remedy, statements_for
 from services.discovery.ports import Clock
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
@@ -33,6 +34,7 @@ from services.shared.mysql.results import Columns, LazyRows
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap, SuspicionCause
+from services.shared.topology.value import altered
 
 log = logging.getLogger(__name__)
 
@@ -222,11 +224,15 @@ class Session:
         )
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
+        if fresh and (select_head := select_log_head(self._last, seen)):
+            asked["binlog_head"] = select_head
         further = self._run(connection, asked) if asked else {}
-        events = further.pop("binlog_events", ())
+        events, log_head = further.pop("binlog_events", ()), further.pop("binlog_head", ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, deep=deep)
+        if fresh and has_restarted(self._last, seen):
+            seen = altered(seen, restart_gtid_set=gtids_at_start(seen, log_head))
         seen = self._writes.observe(seen, events, self._clock.utc_now())
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         if _size_without_sets(rows, seen) > _MAX_BYTES // 4:

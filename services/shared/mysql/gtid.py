@@ -384,6 +384,17 @@ def parse_gtid_set(flavor: Flavor, text: str) -> GtidSet:
     return MysqlGtidSet.parse(text) if flavor is Flavor.MYSQL else MariadbGtidSet.parse(text)
 
 
+def difference(flavor: Flavor | None, gtid_set: str, *others: str) -> str:
+    """Return the transactions of a set that none of the others has, as canonical text; or raise `GtidFormatError`."""
+    if not gtid_set or gtid_set in others:
+        return ""
+    kind: type[_GtidMap[Any]] = MariadbGtidSet if flavor is Flavor.MARIADB else MysqlGtidSet
+    rest = kind.parse(gtid_set)
+    for other in others:
+        rest = rest.subtract(kind.parse(other))
+    return str(rest)
+
+
 def abbreviated(gtid_set: str, longest: int = LONGEST_TEXT) -> str:
     """Return the text of a GTID set for people and records; a long one is cut, with the number of omitted characters.
 

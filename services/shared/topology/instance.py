@@ -107,6 +107,24 @@ class ReportedReplica:
     idle: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class UnreadEndpoint:
+    """An endpoint that a server names, and at which no instance is known. The fields are those of `topology.proto`."""
+
+    key: InstanceKey
+    reason: str = ""
+    excluded: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Rewind:
+    """Transactions that a primary had, and lacked later. The fields are those of `topology.proto`."""
+
+    detect_time: datetime
+    gtid_set: str = ""
+    reused: bool = False
+
+
 class Instance(Value, frozen=True):
     """One server according to its last reading. The fields are those of `topology.proto`."""
 
@@ -165,6 +183,10 @@ class Instance(Value, frozen=True):
     tx_read_only: bool | None = None
     read_only_write_time: datetime | None = None
     """When it was last seen to commit a client's write although it is read-only; None = it does not do so now."""
+    restart_gtid_set: str | None = None
+    rewind: Rewind | None = None
+    usual_acknowledgement_count: int = 0
+    unread_endpoints: tuple[UnreadEndpoint, ...] = ()
 
     @property
     def version_numbers(self) -> tuple[int, ...]:

@@ -38,6 +38,15 @@ class SemiSync(Value, frozen=True):
     """False: commits are acknowledged at once when too few replicas are connected, whatever the timeout is."""
 
     @property
+    def acknowledgement_count(self) -> int | None:
+        """The number of replicas that acknowledge each commit now; 0 = it is asynchronous, None = unknown."""
+        if not self.source_enabled or self.source_status is False:
+            return 0
+        if self.source_status is None or self.clients is None:
+            return None
+        return 0 if self.lacks_replicas else self.wait_for_replica_count or 1
+
+    @property
     def lacks_replicas(self) -> bool:
         """Whether commits may be waiting, because fewer replicas are connected than have to acknowledge them."""
         return bool(self.source_enabled) and (self.clients or 0) < (self.wait_for_replica_count or 1)

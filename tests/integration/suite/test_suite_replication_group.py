@@ -16,7 +16,7 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.group import GROUP_NAME, form_group, group_primary, members_seen_by
-from tests.support.outcome import ENDED_WELL, name_of, source_of
+from tests.support.outcome import ENDED_WELL, assert_conditions, name_of, source_of
 from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
@@ -75,6 +75,8 @@ async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows
         before = await seen(a, a, b, c)
         assert before.instance_count == 4
         await a.execute("INSERT INTO app.writes (id) VALUES (1)")
+        await assert_conditions(node, set())
+        assert not await node.findings()
         await b.execute(f"SELECT group_replication_set_as_primary('{b.server_uuid}')", timeout_s=30)
         moved = await seen(b, a, b, c)
         await eventually(lambda: directory_names(node, b), within=20, message=suite.logs)

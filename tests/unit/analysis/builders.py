@@ -112,6 +112,8 @@ def a_replica(
         lag=None if lag is None else timedelta(seconds=lag),
         sql_delay=timedelta(seconds=delay),
         gtid_positioning=True,
+        read_position=BinlogPosition("binlog.000001", 4),
+        executed_position=BinlogPosition("binlog.000001", 4),
         heartbeat_period=None if heartbeat is None else timedelta(seconds=1),
         last_heartbeat_time=None if heartbeat is None else at(heartbeat),
     )

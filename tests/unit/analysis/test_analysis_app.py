@@ -173,7 +173,9 @@ async def test_a_quiet_watch_shows_progress(desk: Desk) -> None:
     async with aclosing(desk.app.watch_findings()) as watch:
         assert await anext(watch) == FindingChanges(0)
         async with asyncio.timeout(5):
-            assert await anext(watch) is None
+            while (changes := await anext(watch)) is not None:
+                assert changes.clusters
+                assert not changes.changed
 
 
 async def test_every_watcher_gets_every_change(desk: Desk) -> None:

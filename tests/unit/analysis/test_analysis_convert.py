@@ -150,7 +150,7 @@ def test_a_finding_goes_out_whole() -> None:
                 since_time=time_to_proto(at(2)),
             )
         ],
-        remedy="primacy recover db0:3306; `primacy blockers` shows why it does not start automatically",
+        remedy="`primacy recover db0:3306`; `primacy blockers` shows why it does not start automatically",
         severity=pb.SEVERITY_CRITICAL,
         pending=True,
     )

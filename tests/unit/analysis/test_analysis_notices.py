@@ -12,10 +12,10 @@ import pytest
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, rating_of
 from services.analysis.core.notices import CHECKS, Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery
-from services.analysis.core.view import ClusterContext
+from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.topology.channel import ApplierWorker, ChannelSettings, ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance, Problem, PromotionRule
+from services.shared.topology.instance import Instance, Problem, PromotionRule, ReportedReplica, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, Reading
 from services.shared.topology.server import (
@@ -53,7 +53,7 @@ AROUND = ClusterContext(START)
 
 def notices(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND) -> tuple[Notice, ...]:
     """Return what is found."""
-    return check_cluster(replace(CLUSTER, epoch=epoch), instances, context)
+    return check_cluster(ClusterView(replace(CLUSTER, epoch=epoch), instances, context))
 
 
 def found(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND) -> dict[NoticeKind, list[str]]:
@@ -86,7 +86,36 @@ DOWN = a_replica(1, State.DEAD)
 DETACHED = with_channel(R2, source=InstanceKey("//db0", 3306), io_state=ThreadState.OFF, sql_state=ThreadState.OFF)
 LAGS = a_replica(1, lag=11)
 STRANDED = a_replica(1, source=FENCED.key)
+NOWHERE = InstanceKey("nowhere", 3306)
+REPORTS = replace(P, replica_reports=(ReportedReplica(NOWHERE, server_id=7),))
+MEMBERS = tuple(GroupMember(server.key, server.server_uuid, GroupMemberState.ONLINE) for server in (P, R1, R2))
+GROUP = GroupState("g", True, GroupMemberState.ONLINE, GroupMemberRole.SECONDARY, members=MEMBERS)
+G0, G1, G2 = (replace(server, channels=(), group=GROUP) for server in (P, R1, R2))
 CASES = [
+    pytest.param((G0, G1, G2), {}, id="three-online-members"),
+    pytest.param(
+        (replace(G0, group=replace(GROUP, members=MEMBERS[:2])), G1), {A.NOT_PROTECTED: ["db0"]}, id="two-members"
+    ),
+    pytest.param(
+        (G0, G1, replace(G2, group=replace(GROUP, state=GroupMemberState.ERROR))),
+        {A.GROUP_MEMBER_NOT_ONLINE: ["db2"]},
+        id="member-in-error",
+    ),
+    pytest.param(
+        (replace(G0, unread_endpoints=(UnreadEndpoint(R2.key),)), G1),
+        {A.SERVER_UNMONITORED: ["db0"]},
+        id="unread-member",
+    ),
+    pytest.param((REPORTS, R1), {A.SERVER_UNMONITORED: ["db0"]}, id="unread-replica"),
+    pytest.param((REPORTS, replace(R1, server_id=7)), {}, id="replica-known-at-another-endpoint"),
+    pytest.param(
+        (replace(REPORTS, unread_endpoints=(UnreadEndpoint(NOWHERE, excluded=True),)), R1), {}, id="excluded-replica"
+    ),
+    pytest.param((replace(P, rewind=Rewind(START)), R1), {A.PRIMARY_REWOUND: ["db0"]}, id="rewound"),
+    pytest.param((waits(source_status=False), R1), {A.DURABILITY_REDUCED: ["db0"]}, id="fallen-back"),
+    pytest.param(
+        (replace(P, usual_acknowledgement_count=1), R1), {A.DURABILITY_REDUCED: ["db0"]}, id="semi-sync-switched-off"
+    ),
     pytest.param((P, R1, R2), {}, id="healthy"),
     pytest.param((P, replace(R1, read_only=False), R2), {A.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),
     pytest.param((P, replace(R1, read_only=None), R2), {}, id="not-known-to-be-writable"),
@@ -332,7 +361,7 @@ def test_a_replica_that_still_follows_a_replaced_primary_is_told_to_rejoin() -> 
     gone = replace(FORMER, reading=failed_reading())
     told = notices(P, gone, R2, a_replica(1, State.FAILING, source=gone.key))
     (left,) = [each for each in told if each.instance == R1.key]
-    assert (left.kind, left.remedy) == (A.REPLICA_NOT_RECEIVING, "primacy rejoin db1:3306")
+    assert (left.kind, left.remedy) == (A.REPLICA_NOT_RECEIVING, "`primacy rejoin db1:3306`")
 
 
 BELOW_R1 = a_replica(2, source=R1.key)
@@ -397,7 +426,7 @@ def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primar
     assert {each.instance.host: each.seen.removeprefix("it replicates from ") for each in told} == {
         host: f"{words}: its data is out of date, even if it reports no lag" for host, words in stranded.items()
     }
-    assert all(each.remedy.endswith(f"primacy rejoin {each.instance}") for each in told)
+    assert all(each.remedy.endswith(f"`primacy rejoin {each.instance}`") for each in told)
 
 
 def test_a_replica_of_two_clusters_is_not_stranded_when_only_one_of_them_is_known() -> None:
@@ -463,7 +492,7 @@ def test_lost_transactions_of_mariadb_are_told_apart_by_who_wrote_them() -> None
 def test_a_fenced_former_primary_can_rejoin() -> None:
     context = replace(AROUND, recoveries=[ended()])
     (told,) = notices(P, R1, FENCED, context=context)
-    assert (told.kind, told.remedy) == (A.CAN_REJOIN, "primacy rejoin db9:3306")
+    assert (told.kind, told.remedy) == (A.CAN_REJOIN, "`primacy rejoin db9:3306`")
     assert f"before {P.key} and has not" in told.seen
 
 
@@ -482,4 +511,4 @@ def test_a_notice_keeps_its_begin_and_only_begin_and_end_are_changes() -> None:
 def test_every_kind_is_rated_and_the_first_are_critical() -> None:
     by_severity = [rating_of(kind).severity for kind in A]
     assert by_severity == sorted(by_severity, reverse=True)
-    assert by_severity.count(Severity.CRITICAL) == 4
+    assert by_severity.count(Severity.CRITICAL) == 5

@@ -1,0 +1,262 @@
+"""The conditions of a cluster that follow from the readings of its servers; see docs/health.md. No I/O, no clock.
+
+A condition is false if a finding contradicts it, and true only if its proof has no gap. Otherwise it is unknown, so a
+situation that no check describes is never healthy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Final, NamedTuple
+
+from primacy.analysis.v1 import analysis_pb2 as pb
+from primacy.topology.v1 import topology_pb2
+
+from services.analysis.core.description import is_pending, place_of, remedy, severity_of
+from services.analysis.core.kinds import Claim, NoticeKind, code_of, rating_of
+from services.analysis.core.model import Finding, Reported
+from services.analysis.core.progress import Progress, follows_group
+from services.analysis.core.view import ClusterView
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+PATIENCE: Final = timedelta(seconds=15)
+"""How long evidence may be missing without an alarm: a restarted server or service is back within this time."""
+SECOND_READING: Final = timedelta(minutes=3)
+"""The same for a comparison that needs another reading. Discovery sends 100 readings of healthy clusters a second."""
+
+_NEVER_ACCEPTED: Final = frozenset(
+    {
+        NoticeKind.TRANSACTIONS_LOST,
+        NoticeKind.PRIMARY_REWOUND,
+        NoticeKind.SEVERAL_PRIMARIES,
+        NoticeKind.UNPUBLISHED_WRITER,
+    }
+)
+"""A downtime announces an outage, not damage to the data."""
+
+
+class Gap(NamedTuple):
+    """Evidence that a proof lacks."""
+
+    instance: InstanceKey | None
+    text: str
+    remedy: str = ""
+    patience: timedelta = PATIENCE
+
+
+def _unread(servers: Iterable[Instance]) -> Iterator[Gap]:
+    for server in servers:
+        if not server.reading.last_check_valid:
+            yield Gap(server.key, "it has no recent reading")
+
+
+def _rejected(servers: Iterable[Instance], *statements: str) -> Iterator[Gap]:
+    for server in servers:
+        for gap in server.reading.gaps:
+            if gap.what in statements:
+                yield Gap(server.key, f"{gap.what} could not be read: {gap.problem}", gap.remedy)
+
+
+def _without_writer(view: ClusterView) -> Iterator[Gap]:
+    if not view.writers:
+        yield Gap(view.cluster.primary or min(view.instances), "no primary is known to accept writes")
+
+
+def _uncompared(replica: Instance) -> Gap:
+    return Gap(replica.key, "its position was not compared with that of its source yet", patience=SECOND_READING)
+
+
+def _monitored(view: ClusterView) -> Iterator[Gap]:
+    yield from _unread(view.in_order())
+    yield from _rejected(view.in_order(), "replicas", "dump_threads")
+    for replica, channel in view.following:
+        excluded = any(named.excluded and named.key == channel.source for named in replica.unread_endpoints)
+        if not excluded and channel.source not in view.context.progress.get(replica.key, Progress()).links:
+            yield Gap(replica.key, f"its source {channel.source} was never read")
+
+
+def _writable(view: ClusterView) -> Iterator[Gap]:
+    yield from _without_writer(view)
+    for server in view.in_order():
+        if server.reading.last_check_valid and server.read_only is None:
+            yield Gap(server.key, "read_only was not read")
+        elif server.takes_writes and view.writers and server not in view.writers:
+            yield Gap(server.key, "it accepts writes, and is not the primary")
+
+
+def _replicating(view: ClusterView) -> Iterator[Gap]:
+    yield from _unread(view.in_order())
+    for server in view.in_order():
+        if not server.reading.last_check_valid:
+            continue
+        links = view.context.progress.get(server.key, Progress()).links
+        if not server.sources and server.group is None and server is not view.primary:
+            yield Gap(server.key, "it has no source")
+        elif server.sources and not server.replicating:
+            yield Gap(server.key, "its replication threads are not all running")
+        elif len(links) < len(set(server.sources)) + follows_group(server, view.reference):
+            yield Gap(server.key, "its position cannot be compared with that of its source")
+        else:
+            # A delayed replica has nothing to apply until its delay has passed.
+            delayed = any(channel.sql_delay for channel in server.channels)
+            if not all(link.received.in_time and (link.applied.in_time or delayed) for link in links.values()):
+                yield _uncompared(server)
+
+
+def _consistent(view: ClusterView) -> Iterator[Gap]:
+    yield from _unread(view.in_order())
+    for server in view.in_order():
+        if not server.reading.last_check_valid:
+            continue
+        if server.errant_gtid_unknown_reason:
+            yield Gap(server.key, f"it may have errant transactions: {server.errant_gtid_unknown_reason}")
+        elif server.sources or follows_group(server, view.reference):
+            if not view.context.progress.get(server.key, Progress()).covered.in_time:
+                yield _uncompared(server)
+        elif server.group is None and server is not view.primary and view.only_on(server) is None:
+            yield Gap(server.key, "its transactions cannot be compared with those of the primary")
+
+
+def _durable(view: ClusterView) -> Iterator[Gap]:
+    yield from _without_writer(view)
+    yield from _rejected(view.writers, "semi_sync", "status")
+    for writer in view.writers:
+        if writer.semi_sync.acknowledgement_count is None:
+            yield Gap(writer.key, "whether its commits wait for acknowledgements was not read")
+
+
+_PROOFS: Final[Mapping[Claim, Callable[[ClusterView], Iterator[Gap]]]] = {
+    Claim.MONITORED: _monitored,
+    Claim.WRITABLE: _writable,
+    Claim.REPLICATING: _replicating,
+    Claim.CONSISTENT: _consistent,
+    Claim.DURABLE: _durable,
+}
+
+
+def _proven(claim: Claim, view: ClusterView) -> str:
+    """Return the evidence of a true condition; it has no ages or positions, so that it does not change."""
+    match claim:
+        case Claim.MONITORED:
+            return "every server that the cluster names was read recently"
+        case Claim.WRITABLE:
+            return f"writes are accepted only by {', '.join(str(writer.key) for writer in view.writers)}"
+        case Claim.REPLICATING if len(view.instances) == 1:
+            return "there are no replicas"
+        case Claim.REPLICATING:
+            return "every replica reaches the positions of its source in time"
+        case Claim.CONSISTENT if not any(server.executed_gtid_set for server in view.in_order()):
+            return "no position went backwards; without GTIDs, transactions cannot be compared"
+        case Claim.CONSISTENT:
+            return "no server has a transaction that the primary lacks, and no position went backwards"
+        case Claim.DURABLE if view.writers[0].group is not None:
+            return "commits need the majority of the group"
+        case Claim.DURABLE:
+            count = view.writers[0].semi_sync.acknowledgement_count
+            return f"commits wait for {count} of the replicas" if count else "replication is asynchronous, as before"
+
+
+class Conditions:
+    """The conditions of one cluster.
+
+    Attributes:
+        current: `MONITORED` to `DURABLE`; empty before the first `update`.
+        alarm_time: When `update` must be called although nothing has changed, because a patience ends; None = never.
+    """
+
+    def __init__(self) -> None:
+        self.current: tuple[pb.Condition, ...] = ()
+        self.alarm_time: datetime | None = None
+        self._transitions: dict[Claim, tuple[int, datetime]] = {}
+        self._unproven_since: dict[Claim, datetime] = {}
+
+    def update(
+        self, view: ClusterView, findings: Iterable[Reported], accepted: Mapping[InstanceKey, str], *, stale: bool
+    ) -> bool:
+        """Derive the conditions again; return whether they have changed.
+
+        Args:
+            accepted: The servers whose problems an operator has accepted, and how.
+            stale: Discovery is silent, so the readings may be of any age.
+        """
+        now, before = view.context.now, self.current
+        ordered = sorted(findings, key=place_of)
+        silent = Gap(None, "discovery sends no readings", "check the discovery service of this node")
+        self.alarm_time, conditions = None, []
+        for claim, proof in _PROOFS.items():
+            causes = [_false(finding, accepted, now) for finding in ordered if _contradicted(finding) is claim]
+            causes += [self._unknown(claim, gap, accepted, now) for gap in ([silent] if stale else proof(view))]
+            condition = _most_urgent(causes) or pb.Condition(status="STATUS_TRUE", evidence=_proven(claim, view))
+            conditions.append(self._dated(claim, condition, now))
+        self.current = tuple(conditions)
+        return self.current != before
+
+    def _unknown(self, claim: Claim, gap: Gap, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
+        how = accepted.get(gap.instance, "") if gap.instance else ""
+        alarm_time = self._unproven_since.get(claim, now) + gap.patience
+        pending = not how and now < alarm_time
+        if pending:
+            self.alarm_time = min(alarm_time, self.alarm_time or alarm_time)
+        return pb.Condition(
+            status=pb.Condition.STATUS_UNKNOWN,
+            reason="no-evidence",
+            evidence=_about(gap.instance, gap.text),
+            remedy=gap.remedy or f"`primacy explain {gap.instance}` shows its last reading",
+            instance=_endpoint(gap.instance),
+            severity=pb.SEVERITY_WARNING,
+            accepted=how,
+            pending=pending,
+        )
+
+    def _dated(self, claim: Claim, condition: pb.Condition, now: datetime) -> pb.Condition:
+        if condition.status == pb.Condition.STATUS_TRUE or condition.accepted:
+            self._unproven_since.pop(claim, None)
+        else:
+            self._unproven_since.setdefault(claim, now)
+        if claim not in self._transitions or self._transitions[claim][0] != condition.status:
+            self._transitions[claim] = condition.status, now
+        condition.type = pb.Condition.Type.Value(f"TYPE_{claim.name}")
+        condition.transition_time.FromDatetime(self._transitions[claim][1])
+        return condition
+
+
+def _contradicted(finding: Reported) -> Claim | None:
+    claim = rating_of(finding.kind).contradicts
+    replaced = isinstance(finding, Finding) and finding.replaced
+    return Claim.REPLICATING if replaced and claim is Claim.WRITABLE else claim  # Only its replicas are affected.
+
+
+def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
+    how = "" if finding.kind in _NEVER_ACCEPTED else accepted.get(finding.instance, "")
+    if isinstance(finding, Finding):
+        text, advice = finding.description, remedy(finding.kind, finding.instance)
+        about_replicas = rating_of(finding.kind).contradicts is Claim.REPLICATING
+        if about_replicas and finding.replicas and all(key in accepted for key in finding.replicas):
+            how = how or accepted[finding.replicas[0]]
+    else:
+        text, advice = finding.seen, finding.remedy
+    return pb.Condition(
+        status=pb.Condition.STATUS_FALSE,
+        reason=code_of(finding.kind),
+        evidence=_about(finding.instance, text),
+        remedy=advice,
+        instance=_endpoint(finding.instance),
+        severity=f"SEVERITY_{severity_of(finding).name}",
+        accepted=how,
+        pending=is_pending(finding, now),
+    )
+
+
+def _most_urgent(causes: Sequence[pb.Condition]) -> pb.Condition | None:
+    """Return the first cause that raises an alarm, else the first that will, else the first accepted one."""
+    return min(causes, key=lambda cause: (bool(cause.accepted), cause.pending and not cause.accepted), default=None)
+
+
+def _about(key: InstanceKey | None, text: str) -> str:
+    return text if key is None or str(key) in text else f"{key}: {text}"
+
+
+def _endpoint(key: InstanceKey | None) -> topology_pb2.Endpoint | None:
+    return None if key is None else topology_pb2.Endpoint(host=key.host, port=key.port)

@@ -1,0 +1,96 @@
+"""Compares two readings of a primary to find transactions that it had and no longer has. Pure.
+
+A primary that returns from a snapshot assigns the GTIDs that it has lost to new transactions. A moment later all GTID
+sets agree again, and the rows do not. But a server starts a new binary log file at each start, and the head of that
+file lists the transactions that it had at that time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.discovery.core.replica_reports import Rows
+from services.shared.mysql.dialect import literal
+from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.topology.instance import Instance, Rewind
+
+_ROUNDING: Final = timedelta(seconds=2)
+"""Uptimes are whole seconds."""
+_LONGEST_SET: Final = 100_000
+"""The head of a binary log is not read for a longer GTID set, because the size of a reading is limited."""
+
+
+def has_restarted(old: Instance, new: Instance) -> bool:
+    """Return whether a server is known to have started between two readings."""
+    if old.uptime is None or new.uptime is None or old.gtid_read_time is None or new.gtid_read_time is None:
+        return False
+    elapsed = new.gtid_read_time - old.gtid_read_time
+    return new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
+
+
+def select_log_head(old: Instance, new: Instance) -> str:
+    """Return the statement for the head of the binary log of a server that has restarted; empty = none is needed."""
+    if new.binlog_position is None or len(new.executed_gtid_set) > _LONGEST_SET or not has_restarted(old, new):
+        return ""
+    return f"SHOW BINLOG EVENTS IN {literal(new.binlog_position.file)} LIMIT 3"
+
+
+def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
+    """Return the transactions that a server had before the file of `select_log_head`; None = unknown."""
+    state = instance.mariadb_gtid_state
+    unlogged = instance.purged_gtid_set if state is None else state.replica_position
+    for event in log_head:
+        if event["Event_type"] in ("Previous_gtids", "Gtid_list"):
+            return ",".join(filter(None, (str(event["Info"] or "").strip("[]"), unlogged)))
+    return None
+
+
+def may_have_rewound(old: Instance, new: Instance) -> bool:
+    """Return whether `rewind_of` can find anything; this is cheap enough for every probe."""
+    return old.rewind is not None or _log_went_back(old, new) or has_restarted(old, new)
+
+
+def rewind_of(
+    old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
+) -> Rewind | None:
+    """Return `Instance.rewind` for a new reading; `primary`: the server was the primary of its cluster until now."""
+    if old.server_uuid != new.server_uuid or new.group is not None:
+        return None
+    try:
+        rewind = old.rewind or (_detect(old, new, replicas, now) if primary else None)
+        if rewind is None or rewind.reused:
+            return rewind
+        if new.replicating and not old.co_primary:
+            return None  # It receives the original transactions from its successor.
+        return replace(rewind, reused=difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) != rewind.gtid_set)
+    except GtidFormatError:
+        return old.rewind
+
+
+def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Rewind | None:
+    if not old.executed_gtid_set:
+        return Rewind(now) if _log_went_back(old, new) else None
+    had, kept = [old.executed_gtid_set], new.executed_gtid_set
+    if has_restarted(old, new) and new.restart_gtid_set is not None and new.binlog_position is not None:
+        kept, file_start = new.restart_gtid_set, replace(new.binlog_position, position=0)
+        # The last transactions before a crash may be known only from replicas that have not reconnected yet.
+        had += [
+            channel.received_gtid_set
+            for replica in replicas
+            for channel in replica.channels
+            if channel.source == new.key and channel.read_position and file_start.follows(channel.read_position)
+        ]
+    lost = difference(new.flavor, ",".join(filter(None, had)), kept)
+    return Rewind(now, lost) if lost else None
+
+
+def _log_went_back(old: Instance, new: Instance) -> bool:
+    before, after = old.binlog_position, new.binlog_position
+    if before is None or after is None:
+        return False
+    if before.file == after.file:
+        return after.position < before.position or has_restarted(old, new)
+    return before.follows(after)

@@ -1,0 +1,86 @@
+"""The conditions of real clusters are true only with evidence, and every false one has a finding."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from primacy.analysis.v1 import analysis_pb2 as pb
+
+from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.topology.server import Flavor
+from tests.support.command_line import primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Fleet, Lab
+from tests.support.outcome import assert_conditions
+from tests.support.suite import Suite, SuiteNode
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+
+SETTINGS = {"PRIMACY_DISCOVERY_POLL": "1s", "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s"}
+DEAD_SEED = "127.0.0.1:1"
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    misnamed = {"r2": ["--report-host=nowhere.invalid"]}
+    fleet = await lab.deploy("p -> r1 r2{delay=3600}", flavor=flavor, semi_sync=True, options_for=misnamed)
+    seeds = [fleet["p"].endpoint, DEAD_SEED]
+    async with Suite(fleet, tmp_path, nodes=1, seeds=seeds, policy="observe", settings=SETTINGS) as suite:
+        node = suite.node(1)
+        await assert_conditions(node, {"server-unmonitored", "server-down", "no-evidence"}, within=90)
+        assert any("nowhere.invalid" in finding.description for finding in await node.findings())
+        await forget(node, DEAD_SEED)
+        await suite.discover(fleet["r2"])
+        await assert_conditions(node, set())
+
+        await return_from_snapshot(node, fleet, tmp_path / "snapshot")
+        await assert_conditions(node, {"primary-rewound", "durability-reduced"})
+        (rewound,) = (finding for finding in await node.findings() if finding.kind == pb.FINDING_KIND_PRIMARY_REWOUND)
+        assert parse_gtid_set(flavor, rewound.gtid_set).count() == 3
+
+        node.kill()
+        node.start()
+        await assert_conditions(
+            node, {"primary-rewound", "durability-reduced", "server-down", "no-evidence"}, within=90
+        )
+        await forget(node, DEAD_SEED)
+        await forget(node, fleet["p"].endpoint)
+        await suite.discover(fleet["p"])
+        await assert_conditions(node, set())
+
+
+async def forget(node: SuiteNode, endpoint: str) -> None:
+    done = await primacy("forget", endpoint, "--nodes", str(node.node))
+    assert done.code == 0, done
+
+
+async def return_from_snapshot(node: SuiteNode, fleet: Fleet, snapshot: Path) -> None:
+    """Let the primary lose three transactions and its semi-sync, and reuse the GTIDs before it is read again."""
+    primary, replica = fleet["p"], fleet["r1"]
+    primary.stop()
+    shutil.copytree(primary.data, snapshot, ignore=shutil.ignore_patterns("*.sock*"))
+    primary.resume()
+    await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({number})" for number in range(3)))
+    executed = await primary.variable("gtid_executed" if primary.flavor is Flavor.MYSQL else "gtid_current_pos")
+
+    async def is_known() -> bool:
+        instances = await node.instances()
+        return all(instances[server.endpoint].executed_gtid_set == executed for server in (primary, replica))
+
+    await eventually(is_known, within=20)
+    node.signal(signal.SIGSTOP)
+    for server in fleet.replicas:
+        await server.execute("STOP REPLICA IO_THREAD")
+    primary.kill()
+    await primary.shutdown()
+    shutil.copytree(snapshot, primary.data, dirs_exist_ok=True)
+    await primary.start()
+    side = "source" if primary.flavor is Flavor.MYSQL else "master"
+    await primary.execute("SET GLOBAL read_only = OFF", f"SET GLOBAL rpl_semi_sync_{side}_enabled = OFF")
+    await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({number})" for number in range(10, 15)))
+    for server in fleet.replicas:
+        await server.execute("START REPLICA")
+    node.signal(signal.SIGCONT)
