@@ -102,6 +102,7 @@ services:
       PRIMACY_RECOVERY_DISCOVERY_ENDPOINT: node1-discovery:14051
       PRIMACY_RECOVERY_ANALYSIS_ENDPOINT: node1-analysis:14052
       PRIMACY_RECOVERY_CONSENSUS_ENDPOINT: node1-consensus:14054
+      PRIMACY_RECOVERY_GATEWAY_ENDPOINT: node1-gateway:14056
       PRIMACY_RECOVERY_MYSQL_USER: primacy
       PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE: /run/secrets/mysql_password
     secrets: [mysql_password]
@@ -207,6 +208,7 @@ services:
       PRIMACY_RECOVERY_DISCOVERY_ENDPOINT: node2-discovery:14051
       PRIMACY_RECOVERY_ANALYSIS_ENDPOINT: node2-analysis:14052
       PRIMACY_RECOVERY_CONSENSUS_ENDPOINT: node2-consensus:14054
+      PRIMACY_RECOVERY_GATEWAY_ENDPOINT: node2-gateway:14056
       PRIMACY_RECOVERY_MYSQL_USER: primacy
       PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE: /run/secrets/mysql_password
     secrets: [mysql_password]
@@ -312,6 +314,7 @@ services:
       PRIMACY_RECOVERY_DISCOVERY_ENDPOINT: node3-discovery:14051
       PRIMACY_RECOVERY_ANALYSIS_ENDPOINT: node3-analysis:14052
       PRIMACY_RECOVERY_CONSENSUS_ENDPOINT: node3-consensus:14054
+      PRIMACY_RECOVERY_GATEWAY_ENDPOINT: node3-gateway:14056
       PRIMACY_RECOVERY_MYSQL_USER: primacy
       PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE: /run/secrets/mysql_password
     secrets: [mysql_password]

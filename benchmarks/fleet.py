@@ -39,7 +39,6 @@ from benchmarks.report import progress, report, report_value
 from benchmarks.wire_fleet import CENTER_PATTERN, PORT, layout
 from services.ctl.output import all_pages
 from services.gateway.metrics import metrics_of
-from services.recovery.integrations.protection_metrics import PERIOD_S
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
 from tests.support.lab.packet_loss import NetworkLoss
@@ -206,8 +205,8 @@ async def measure_cost(found: Scene, seconds: float) -> None:
 
 
 async def measure_series(found: Scene) -> None:
-    """Count the series that Prometheus reads, once a failover of each cluster was planned."""
-    await asyncio.sleep(PERIOD_S)
+    """Count the series that Prometheus reads, after a minute of rehearsals."""
+    await asyncio.sleep(60)
     for service, where in found.metrics.items():
         text = await eventually(partial(_metrics, where), within=30)
         lines = [line for line in text.splitlines() if line and not line.startswith("#")]

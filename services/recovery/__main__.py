@@ -12,22 +12,23 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from primacy.recovery.v1 import notification_pb2_grpc, recovery_pb2_grpc, topology_pb2_grpc
+from primacy.recovery.v1 import health_pb2_grpc, notification_pb2_grpc, recovery_pb2_grpc, topology_pb2_grpc
 
 from services.recovery.app import RecoveryApp
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
+from services.recovery.clients.nodes import GroupWatch
 from services.recovery.core.hooks import NO_HOOKS, Hooks
-from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.procedures.dry_run import plan
 from services.recovery.execute.executor import MysqlExecutor
+from services.recovery.execute.logins import LoginChecks
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
+from services.recovery.health import HealthMonitor
+from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.recovery.integrations.notifications.alarms_and_audit import Alarms, AuditedMessages
@@ -39,7 +40,6 @@ from services.recovery.integrations.notifications.messages import (
     parse_targets,
 )
 from services.recovery.integrations.notifications.notifier import Notifier
-from services.recovery.integrations.protection_metrics import ProtectionWatch
 from services.recovery.integrations.publish.etcd import EtcdAccount
 from services.recovery.integrations.publish.proxysql import (
     ProxysqlAccount,
@@ -66,9 +66,11 @@ from services.recovery.server import (
     ERROR_DOMAIN,
     ERRORS,
     FORWARD_WITHIN_S,
+    HEALTH_SERVICE_NAME,
     NOTIFICATION_SERVICE_NAME,
     SERVICE_NAME,
     TOPOLOGY_SERVICE_NAME,
+    HealthServicer,
     NotificationServicer,
     RecoveryServicer,
     carrying,
@@ -84,7 +86,6 @@ from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.values import EXIT_CONFIG, read_secret
-from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
@@ -209,7 +210,7 @@ class Inputs:
 async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
     stop = stop_signal()
     forwarding = ForwardInterceptor(carrying(partial(open_channel, settings=settings)), FORWARD_WITHIN_S)
-    services = [SERVICE_NAME, TOPOLOGY_SERVICE_NAME, NOTIFICATION_SERVICE_NAME]
+    services = [SERVICE_NAME, TOPOLOGY_SERVICE_NAME, NOTIFICATION_SERVICE_NAME, HEALTH_SERVICE_NAME]
     node_state = NodeState()
     policies = Policies(node_state, PlanningPolicy(mode=settings.policy))
     telemetry = Telemetry(settings, "recovery")
@@ -288,10 +289,6 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             recoveries = [record.recovery for record in node_state.records.values()]
             return current_events(recoveries, app.known_blocked, await alarms.current(), node_state.findings, utc_now())
 
-        def plan_now(primary: InstanceKey) -> Plan:
-            situation = app.node.situation(primary)
-            return plan(replace(situation, kind=kind_if_dead(situation)))
-
         def take_note() -> None:
             changed.set()
             stores.notice()
@@ -309,9 +306,13 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         )
         presence = Presence(consensus, session_id, feeds.able)
         topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server.grpc)
-        protection = ProtectionWatch(node_state, plan_now, app.held_back, utc_now, telemetry.meter)
-        servicer = RecoveryServicer(app, protection.listed)
-        recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(servicer, server.grpc)
+        recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server.grpc)
+        logins = LoginChecks(node, reach)
+        group = GroupWatch(settings, node, feeds, logins, lambda: list(filter(None, proxies.errors.values())))
+        health = HealthMonitor(app, group.view)
+        verdicts = HealthServicer(health, node_state.cluster_of, group.report)
+        health_pb2_grpc.add_HealthServiceServicer_to_server(verdicts, server.grpc)
+        add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
         testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server.grpc)
         make_gauges(
@@ -330,8 +331,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
                 stores.run(),
                 proxies.run(),
                 lost.run(),
-                *map(apart, (telemetry.run, notifier.run)),
-                *((apart(protection.run),) if telemetry.is_read else ()),
+                *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                 *((apart(partial(notifier.watch, events)),) if inputs.targets else ()),
                 report_health(server, feeds, changed),
                 feeds.run(),
@@ -342,6 +342,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
                 task.cancel()
             await asyncio.wait(running)  # No statement is sent to a server after the lease is released.
             await holder.release()
+            health.end_watches()
             await server.stop()
         checks.stop()
         executor.stop()

@@ -31,8 +31,8 @@ from services.recovery.core.gates.earlier_recoveries import (
     promotes,
     promotion_in_doubt,
 )
-from services.recovery.core.gates.gates import gate_ahead, passed_gates
-from services.recovery.core.gates.registry_gates import GateContext, policy_lines
+from services.recovery.core.gates.gates import closed_gates, gate_ahead, passed_gates
+from services.recovery.core.gates.registry_gates import Closed, GateContext, policy_lines
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState, PublishedPrimary
 from services.recovery.core.model.recovery import Record
 from services.recovery.node.node import RecoveryNode
@@ -44,7 +44,9 @@ from services.recovery.use_cases.former_primaries import FormerPrimaries, Former
 from services.recovery.use_cases.new_recoveries import recovery_of_finding
 from services.recovery.use_cases.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
 from services.recovery.use_cases.requests import Requests
+from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -68,6 +70,7 @@ class RecoveryApp:
 
     Attributes:
         known_blocked: Findings that need a recovery but were blocked at the last check of all clusters.
+        blocked_on_any_node: The same, with the gate that would block each on the leader.
     """
 
     def __init__(self, node: RecoveryNode) -> None:
@@ -76,6 +79,7 @@ class RecoveryApp:
         self._policies = node.policies
         self._changed = asyncio.Event()
         self._recoveries = Recoveries(node, self.consider)
+        self.side_effects = self._recoveries.side_effects
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()
         self.start_time = utc_now()
@@ -94,6 +98,7 @@ class RecoveryApp:
         self._handled_findings: dict[InstanceKey, Finding] = {}
         self._judgements = 0
         self.known_blocked: list[BlockedFinding] = []
+        self.blocked_on_any_node: list[BlockedFinding] = []
 
     async def run(self) -> NoReturn:
         """Start recoveries until cancelled."""
@@ -206,6 +211,7 @@ class RecoveryApp:
         for blocked in self.known_blocked:
             on_any_node.append(self._blockers.on_any_node(blocked))
             await self._yield_to_new_findings()
+        self.blocked_on_any_node = on_any_node
         self.attempts.note_blocked(on_any_node, now)
 
     async def _yield_to_new_findings(self) -> None:
@@ -265,7 +271,7 @@ class RecoveryApp:
     def _passed_gates(self, finding: Finding) -> tuple[GateState, ...]:
         return passed_gates(finding, self._gate_context(finding))
 
-    def _gate_context(self, finding: Finding) -> GateContext:
+    def _gate_context(self, finding: Finding, *, with_brake: bool = True) -> GateContext:
         records = self._state.records_about(finding.cluster_id, finding.instance)
         last = last_failure(finding, records)
         return GateContext(
@@ -278,7 +284,7 @@ class RecoveryApp:
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
             registry=self._state.registry,
             brake=self._policies.brake,
-            paused_until=self._paused_until(),
+            paused_until=self._paused_until() if with_brake else None,
             vetoed=self._detecting.veto(finding),
             keeps_primary=keeps_primary(finding, self._state.snapshot, self._state.primaries),
             conditions_changed=last is not None and self._have_conditions_changed(last),
@@ -289,6 +295,12 @@ class RecoveryApp:
         """Return the gate that would block an automatic failover if a primary failed now; empty = none."""
         dead = Finding(primary.cluster_id, primary.alias, primary.endpoint, "DEAD_PRIMARY", "DeadMaster", True)
         return gate_ahead(dead, self._gate_context(dead))
+
+    def gates_ahead(self, primary: Instance, observation: Observation) -> list[Closed]:
+        """Return the gates of its cluster that would be closed if a primary failed now, and these nodes saw that."""
+        dead = Finding(primary.cluster_id, "", primary.key, "DEAD_PRIMARY", "DeadMaster", True, primary.server_uuid)
+        dead = replace(dead, detect_time=utc_now(), observation=observation)
+        return closed_gates(dead, self._gate_context(dead, with_brake=False))
 
     def _paused_until(self) -> datetime | None:
         begun = sum(1 for cluster in self._recoveries.clusters if self._state.open_record(cluster) is None)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc
 from primacy.recovery.v1 import notification_pb2 as notification_pb
 from primacy.recovery.v1 import notification_pb2_grpc as notification_pb_grpc
 from primacy.recovery.v1 import policy_pb2 as policy_pb
@@ -24,16 +25,24 @@ from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, InMaintenance
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.health import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.recovery.use_cases.requests import Requests
 from services.shared.registry.policy import policy_to_proto
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.errors import DependencyUnavailable, DomainError, EpochChanged, InvalidField, NotLeader
+from services.shared.runtime.errors import (
+    ClusterUnknown,
+    DependencyUnavailable,
+    DomainError,
+    EpochChanged,
+    InvalidField,
+    NotLeader,
+)
 from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
 from services.shared.runtime.mapping import duration_from_proto, time_to_proto
-from services.shared.runtime.paging import Place, page_of
+from services.shared.runtime.paging import MAX_PAGE_SIZE, Place, page_of
 from services.shared.runtime.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.trace_context import trace_metadata
 from services.shared.topology.key import InstanceKey
@@ -41,6 +50,7 @@ from services.shared.topology.requests import key_from_request, words_from_reque
 
 SERVICE_NAME: Final = "primacy.recovery.v1.RecoveryService"
 NOTIFICATION_SERVICE_NAME: Final = "primacy.recovery.v1.NotificationService"
+HEALTH_SERVICE_NAME: Final = "primacy.recovery.v1.HealthService"
 ERROR_DOMAIN: Final = "recovery.primacy"
 
 
@@ -90,16 +100,49 @@ class NotificationServicer(notification_pb_grpc.NotificationServiceServicer):
         )
 
 
+class HealthServicer(health_pb2_grpc.HealthServiceServicer):
+    """Serves the verdict of this node; no call is forwarded to the leader."""
+
+    def __init__(
+        self, monitor: HealthMonitor, cluster_of: Callable[[str], str], report: Callable[[], health_pb2.NodeReport]
+    ) -> None:
+        self._monitor = monitor
+        self._cluster_of = cluster_of
+        self._report = report
+
+    async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
+        await self._monitor.refresh()
+        clusters = self._named(request.cluster) if request.cluster else list(self._monitor.clusters.values())
+        size = request.page_size or MAX_PAGE_SIZE
+        page, following = page_of(clusters, lambda cluster: (cluster.cluster_id,), size, request.page_token)
+        return health_pb2.GetHealthResponse(fleet=self._monitor.fleet, clusters=page, next_page_token=following)
+
+    def _named(self, name: str) -> list[health_pb2.ClusterHealth]:
+        clusters = self._monitor.clusters
+        if named := [cluster for cluster in clusters.values() if cluster.name == name]:
+            return named
+        if (cluster := clusters.get(self._cluster_of(name))) is None:
+            raise ClusterUnknown(name)
+        return [cluster]
+
+    async def WatchHealth(
+        self, request: health_pb2.WatchHealthRequest, context: Any
+    ) -> AsyncIterator[health_pb2.WatchHealthResponse]:
+        async with aclosing(self._monitor.watch()) as changes:
+            async for change in changes:
+                yield change
+
+    async def GetNodeReport(
+        self, request: health_pb2.GetNodeReportRequest, context: Any
+    ) -> health_pb2.GetNodeReportResponse:
+        return health_pb2.GetNodeReportResponse(report=self._report())
+
+
 class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     """Plans and runs recoveries."""
 
-    def __init__(
-        self,
-        app: RecoveryApp,
-        protection: Callable[[], Iterable[pb.ClusterProtection]] = tuple,
-    ) -> None:
+    def __init__(self, app: RecoveryApp) -> None:
         self._app = app
-        self._protection = protection
 
     async def Plan(self, request: pb.PlanRequest, context: Any) -> pb.PlanResponse:
         target = key_from_request(request.target, "target") if request.HasField("target") else None
@@ -209,7 +252,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return pb.ListAttemptsResponse(attempts=attempts, next_page_token=following, since_time=since)
 
     async def ListProtection(self, request: pb.ListProtectionRequest, context: Any) -> pb.ListProtectionResponse:
-        return pb.ListProtectionResponse(clusters=self._protection())
+        return pb.ListProtectionResponse()
 
     async def GetEpoch(self, request: pb.GetEpochRequest, context: Any) -> pb.GetEpochResponse:
         self._refer_to_leader(context)

@@ -13,7 +13,7 @@ from services.recovery.core.key_value_entries import StoreAddress
 from services.recovery.core.proxysql import WriterHostgroup
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode
-from services.shared.runtime.settings import Duration, HostPort
+from services.shared.runtime.settings import Duration, HostPort, OptionalHostPort
 
 
 def parse_key_prefix(value: object) -> str:
@@ -46,6 +46,8 @@ class RecoverySettings(MysqlAccess):
     """Address of analysis on this node."""
     consensus_endpoint: HostPort = "127.0.0.1:14054"
     """Address of consensus on this node. It must be on the same host, because lease times use the host's clock."""
+    gateway_endpoint: OptionalHostPort = ""
+    """Address of the gateway on this node, whose health then counts for the verdict. Empty: the node has none."""
     stream_silence: Duration = timedelta(seconds=5)
     """A stream without messages for this long is considered dead; the other services send at least one per second."""
 

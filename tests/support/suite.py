@@ -21,7 +21,7 @@ import grpc
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
@@ -178,6 +178,10 @@ class SuiteNode:
         first = await anext(aiter(call))
         call.cancel()
         return {cluster.cluster_id: list(cluster.conditions) for cluster in first.clusters}
+    async def health(self) -> health_pb2.GetHealthResponse:
+        """Return its verdict."""
+        stub = health_pb2_grpc.HealthServiceStub(self.channel(Service.RECOVERY))
+        return await stub.GetHealth(health_pb2.GetHealthRequest(), timeout=_CALL_TIMEOUT_S)
 
     async def audit_records(self) -> list[audit_pb2.AuditRecord]:
         """Return who changed what, the newest last."""

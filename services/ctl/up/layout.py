@@ -174,6 +174,7 @@ def _own_settings(
                 "DISCOVERY_ENDPOINT": discovery,
                 "ANALYSIS_ENDPOINT": analysis,
                 "CONSENSUS_ENDPOINT": consensus,
+                "GATEWAY_ENDPOINT": node.endpoint(Service.GATEWAY),
             }
             return {**endpoints, **_account(options), **policy}
         case Service.GATEWAY:

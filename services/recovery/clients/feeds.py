@@ -108,6 +108,8 @@ class Feeds:
             log.info("recovery.stream_connected", extra={"stream": name})
         else:
             log.warning("recovery.stream_lost", extra={"stream": name, "problem": problem})
+        if name == "analysis" and not alive:
+            self._node_state.staleness = None
         if name == _LEADER and not alive:  # Without data from consensus, no leader is known.
             self._node_state.leadership = ConsensusLeader()
             self._led(False)
@@ -116,7 +118,13 @@ class Feeds:
     @property
     def serving(self) -> bool:
         """Whether recovery can work: it receives findings and the data of consensus."""
-        return self._is_topology_known and all(self._alive.get(name) for name in self._streams)
+        return not self.services_down
+
+    @property
+    def services_down(self) -> list[str]:
+        """The names of the services of this node whose data is missing."""
+        broken = {name.split()[0] for name in self._streams if not self._alive.get(name)}
+        return sorted(broken if self._is_topology_known else {*broken, "discovery"})
 
     def able(self) -> bool:
         """Return whether the local member may lead; log if the location of its store prevents this."""
@@ -157,6 +165,8 @@ class Feeds:
         self._changed()
 
     def _take_findings(self, message: analysis_pb2.WatchFindingsResponse, first: bool) -> None:
+        self._node_state.staleness = message.staleness.ToTimedelta() if message.HasField("staleness") else None
+        self._node_state.change_conditions(message.clusters, first=first)
         if first or message.changed or message.ended:
             self._node_state.change_findings(*judged_in(message), first=first)
             self._changed()

@@ -355,6 +355,15 @@ def _stored(session: FencedSession, channel: str) -> ReplicationAccount | None:
     return _first(session, _STORED + literal(channel))
 
 
+def lacks_replication_account(session: FencedSession, credentials: Credentials, replica: Instance) -> bool:
+    """Return whether a replica could not connect to a source again once its IO thread has stopped."""
+    in_use = {channel.name for channel in replica.channels_in_use if channel.names_source}
+    if session.dialect.mariadb or not in_use:
+        return False
+    not_stored = in_use.intersection(str(row["channel"]) for row in session.query(_NOT_STORED)[0])
+    return any(credentials.find(session, channel) is None for channel in not_stored)
+
+
 def with_account(session: FencedSession, credentials: Credentials, start: StartReplica) -> Statement | str:
     """Return a statement that starts a MySQL channel, with an account if the server has stored none.
 

@@ -18,7 +18,7 @@ import msgspec
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.recovery.v1 import policy_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
@@ -29,6 +29,7 @@ from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
+    CandidateVerdict,
     ExtraTransactions,
     Loss,
     Plan,
@@ -154,6 +155,18 @@ def with_short_texts(candidates: Sequence[PromotionCandidate]) -> tuple[Promotio
     longest = min(LONGEST_TEXT, _LONGEST_OF_CANDIDATES // max(len(candidates), 1))
     return tuple(
         _shortened(candidate, longest, "reason", "received_gtid_set", "missing_gtid_set") for candidate in candidates
+    )
+
+
+def rehearsal_to_proto(plan: Plan) -> health_pb2.Rehearsal:
+    """Return the summary of a planned failover, without the positions that change with every write."""
+    message = plan_to_proto(replace(plan, candidates=(), steps=()))
+    message.loss.ClearField("acknowledged")
+    return health_pb2.Rehearsal(
+        candidate=message.chosen,
+        promotable_replicas=sum(candidate.verdict is not CandidateVerdict.REFUSED for candidate in plan.candidates),
+        expected_outage=None if plan.estimated_time is None else message.estimated_time,
+        loss=message.loss,
     )
 
 

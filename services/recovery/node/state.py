@@ -13,12 +13,14 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Final, Generic, TypeVar
 
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
+
 from services.recovery.core.gates.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.safety.loss import with_actual_loss
-from services.shared.registry.items import Registry
+from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -28,6 +30,8 @@ from services.shared.topology.snapshot import Cluster, SnapshotChanges, Topology
 T = TypeVar("T")
 
 _EVER: Final = datetime.max.replace(tzinfo=UTC)
+_FAILOVER: Final = timedelta(seconds=2)
+"""Most failovers end within this time."""
 _WHOLE: Final = ""
 """Key for the versions of all clusters."""
 
@@ -41,6 +45,8 @@ class NodeState:
         publications: Incremented whenever the directory of primaries changes.
         passed_over: Servers that may be writable although the directory never had them, with the cluster: a recovery
             may have promoted them before it chose another one or failed; or they were replaced without ever being read.
+        conditions: What analysis reports about each cluster, by ID.
+        staleness: The age of analysis' newest reading at its last message; None: not known.
         synced: Names of the parts that were received at least once.
     """
 
@@ -49,6 +55,8 @@ class NodeState:
     records: dict[str, Record] = field(default_factory=dict)
     primaries: dict[str, PublishedPrimary] = field(default_factory=dict)
     registry: Registry = field(default_factory=Registry)
+    conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
+    staleness: timedelta | None = None
     publications: int = 0
     judgements: int = 0
     passed_over: set[tuple[str, InstanceKey]] = field(default_factory=set)
@@ -58,6 +66,7 @@ class NodeState:
     _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
     _open: set[str] = field(default_factory=set, repr=False)
     _versions: Counter[str] = field(default_factory=Counter, repr=False)
+    _time: datetime = field(default=_EVER, repr=False)
     _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
 
     @property
@@ -78,8 +87,39 @@ class NodeState:
         return min(self.snapshot.with_uuid(uuid), default=None) if uuid else None
 
     def version_of(self, cluster_id: str) -> tuple[int, int]:
-        """Return a version that increases when an instance of a cluster changes in more than its reading times."""
+        """Return a version that increases when a plan for a cluster may change, other than by times and positions.
+
+        It covers the instances, the published primary, the begin and end of recoveries, and the registry.
+        """
         return self._versions[_WHOLE], self._versions[cluster_id]
+
+    def note_time(self, now: datetime) -> None:
+        """Increase the versions of clusters in which a downtime or a maintenance has begun or ended."""
+        before, self._time = self._time, now
+        for spans in (self.registry.downtimes, self.registry.maintenances):
+            self._note_changed(scope for scope, span in spans.items() if holds_at(span, before) != holds_at(span, now))
+
+    def _note_changed(self, scopes: Iterable[Scope]) -> None:
+        for scope in scopes:
+            if scope.instance is None:
+                self._versions[scope.cluster_id or _WHOLE] += 1
+            elif (server := self._topology.instance(scope.instance)) is not None:
+                self._versions[server.cluster_id] += 1
+
+    def is_failing_over(self, now: datetime) -> bool:
+        """Return whether a server has just failed, or a recovery has just begun: other work should wait."""
+        detected = (finding.detect_time for finding in self.findings.values() if finding.actionable)
+        begun = (self.records[recovery_id].recovery.start_time for recovery_id in self._open)
+        return any(time is not None and abs(now - time) < _FAILOVER for time in (*detected, *begun))
+
+    def change_conditions(self, clusters: Iterable[ClusterConditions], *, first: bool) -> None:
+        """Apply new conditions, those of all clusters if `first`."""
+        if first:
+            self.conditions.clear()
+        for cluster in clusters:
+            self.conditions.pop(cluster.cluster_id, None)
+            if cluster.conditions:
+                self.conditions[cluster.cluster_id] = tuple(cluster.conditions)
 
     def replace_topology(self, snapshot: TopologySnapshot) -> None:
         self._topology.replace(snapshot)
@@ -145,6 +185,7 @@ class NodeState:
             (self._open.add if record.open else self._open.discard)(record.recovery.recovery_id)
             for name in _names_in(record.recovery):
                 self._about.setdefault(name, {})[record.recovery.recovery_id] = None
+            self._versions[record.recovery.cluster_id] += known is None or not record.open
             if known is None and record.open:
                 self.on_begin(record)
             if ends:
@@ -166,11 +207,15 @@ class NodeState:
             known = self.primaries.get(primary.cluster_id)
             if known is None or known.epoch <= primary.epoch:
                 self.publications += known != primary
+                self._versions[primary.cluster_id] += known != primary
                 self.primaries[primary.cluster_id] = primary
 
     def change_registry(self, registry: Registry, *, complete: bool) -> None:
         """Replace the registry data; it must not be used until it is `complete`."""
-        self.registry = registry
+        before, self.registry = self.registry, registry
+        self._note_changed(registry.scopes_changed_since(before))
+        scopes = before.policies.keys() | registry.policies.keys()
+        self._note_changed(scope for scope in scopes if before.policies.get(scope) != registry.policies.get(scope))
         if complete:
             self.synced.add("registry")
         else:

@@ -62,6 +62,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
         _A: "SetPolicy",
     },
+    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth GetNodeReport"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
         _O: "Relocate RelocateReplicas Repoint MoveUp MoveBelow MakeCoPrimary TakeSiblings Detach Reattach "

@@ -131,11 +131,6 @@ class Telemetry:
         self.tracing = Tracing.of(settings, service)
 
     @property
-    def is_read(self) -> bool:
-        """Whether anything gets the metrics; if not, none need to be computed."""
-        return bool(self._settings.metrics_listen or self._settings.metrics_exporter)
-
-    @property
     def interceptors(self) -> list[grpc.aio.ServerInterceptor]:
         """The interceptors for a server whose calls are traced."""
         return [] if self.tracing is None else [self.tracing.interceptor()]

@@ -15,6 +15,7 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2, consensus_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+from primacy.recovery.v1 import health_pb2 as verdict_pb2
 from primacy.recovery.v1 import notification_pb2, recovery_pb2, topology_pb2
 
 from services.shared.runtime.callers import current_caller
@@ -35,6 +36,7 @@ CONTRACTS = (
     notification_pb2,
     recovery_pb2,
     topology_pb2,
+    verdict_pb2,
 )
 FILE: dict[str, Any] = {"node": ["node*"], "admin": ["ann"], "operator": ["*.ops.example", "unix:eve", "token:ci"]}
 

@@ -138,6 +138,12 @@ def gate_ahead(finding: Finding, context: GateContext) -> str:
     return next((gate.name for gate in GATES if gate.lasting and gate.check(finding, context) is not None), "")
 
 
+def closed_gates(finding: Finding, context: GateContext) -> list[Closed]:
+    """Return the closed gates of a finding, without those that close for all clusters together."""
+    own = (gate for gate in GATES if gate.name not in ("lease", "switch", "brake"))
+    return [closed for gate in own if (closed := gate.check(finding, context)) is not None]
+
+
 def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
     return BlockedFinding(
         finding.cluster_id,

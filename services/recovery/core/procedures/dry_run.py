@@ -37,16 +37,23 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-def plan(situation: Situation, side_effects: SideEffects = NO_SIDE_EFFECTS, *, until_writable: bool = False) -> Plan:
+def plan(
+    situation: Situation,
+    side_effects: SideEffects = NO_SIDE_EFFECTS,
+    *,
+    until_writable: bool = False,
+    hangs: bool = False,
+) -> Plan:
     """Return what a recovery would do now, or why it would be refused.
 
     Args:
         until_writable: Return the decision as soon as a promotion has passed the guards; nothing later can refuse it.
+        hangs: A primary that is alive is assumed to hang or to be cut off, instead of having crashed.
     """
     if situation.kind is RecoveryKind.TOPOLOGY_CHANGE:
         reason = "topology changes are planned by TopologyService, for example with `primacy relocate --plan`"
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
-    model = _Model(situation)
+    model = _Model(situation, hangs=hangs)
     snapshot, now = situation.snapshot.with_instances(model.changed.values()), situation.now
     machine = RecoveryMachine(
         _recovery(situation), situation.catch_up_timeout, situation.policy, side_effects, situation.former_primaries
@@ -96,7 +103,8 @@ def _recovery(situation: Situation) -> Recovery:
 class _Model:
     """The servers as values."""
 
-    def __init__(self, situation: Situation) -> None:
+    def __init__(self, situation: Situation, *, hangs: bool) -> None:
+        self._hangs = hangs
         self._situation = situation
         self._crashes = situation.kind.counts_as_promotion and situation.primary.takes_writes
         self.changed = {server.key: server for server in _at_one_moment(situation, crashes=self._crashes)}
@@ -118,7 +126,7 @@ class _Model:
                 number, done, "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
             )
         if not server.reading.last_check_valid:
-            gone = self._crashes and server.key == self._situation.failed
+            gone = self._crashes and not self._hangs and server.key == self._situation.failed
             return StepResult(number, StepState.FAILED, error=server.reading.error, dead=True, gone=gone)
 
         _ = step.statements  # Raises ValueError for a name that cannot be quoted, as the execution would.

@@ -139,6 +139,8 @@ class ProxysqlPublisher:
         self._interval = interval
         self._version = version
         self._seen: object = None
+        self.errors: dict[str, str] = {}
+        """Why the last correction of each server failed; empty = it did not."""
         self._changed = {server.name: asyncio.Event() for server in servers}
 
     def notice(self) -> None:
@@ -158,20 +160,17 @@ class ProxysqlPublisher:
                 server.close()
 
     async def _keep(self, server: ProxysqlServer, changed: asyncio.Event) -> NoReturn:
-        logged_problem = ""
-
         async def correct() -> bool:
-            nonlocal logged_problem
             problem, writers = "", self._writers()
             try:
                 if writers:
                     await server.correct(writers)
             except StoreUnavailable as error:
                 problem = str(error)
-            if problem != logged_problem:
+            if problem != self.errors.get(server.name, ""):
                 event = "recovery.proxysql_inconsistent" if problem else "recovery.proxysql_consistent"
                 log.warning(event, extra={"proxy": server.name, "problem": problem})
-                logged_problem = problem
+                self.errors[server.name] = problem
             return not problem
 
         await keep_correct(correct, changed, self._interval)

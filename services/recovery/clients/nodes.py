@@ -1,0 +1,233 @@
+"""Collects the evidence about the group: checks this node, and fetches the reports of the others."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import ssl
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from datetime import datetime
+from importlib.metadata import version
+from pathlib import Path
+from typing import Final, NoReturn, Protocol, TypeVar
+
+import grpc
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
+from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc
+
+from services.recovery.clients.feeds import Feeds
+from services.recovery.core.health import group
+from services.recovery.core.hooks import HookPoint, Hooks, RunProgram
+from services.recovery.node.node import RecoveryNode
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
+
+T = TypeVar("T")
+
+_CALL_S: Final = 3.0
+_GROUP_INTERVAL_S: Final = 1.0
+_NODE_INTERVAL_S: Final = 3.0
+
+
+class Logins(Protocol):
+    """The results of this node's logins, by cluster ID; see `NodeReport`."""
+
+    @property
+    def checked(self) -> Sequence[str]: ...
+
+    @property
+    def problems(self) -> Mapping[str, Condition]: ...
+
+
+class GroupWatch:
+    """Polls the services of this node, and recovery on the other nodes."""
+
+    def __init__(
+        self,
+        settings: RecoverySettings,
+        node: RecoveryNode,
+        feeds: Feeds,
+        logins: Logins,
+        router_errors: Callable[[], Sequence[str]],
+    ) -> None:
+        self._settings = settings
+        self._node = node
+        self._feeds = feeds
+        self._logins = logins
+        self._router_errors = router_errors
+        self._version = version("primacy")
+        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._status: consensus_pb2.GetStatusResponse | None = None
+        self._members: Sequence[consensus_pb2.Member] = ()
+        """The other members, as last known."""
+        self._reports: dict[str, health_pb2.NodeReport | None] = {}
+        self._problems = [group.service_down(node.name, "recovery")]
+        self._lost_data_centers: Sequence[analysis_pb2.LostDataCenter] = ()
+
+    def view(self) -> group.GroupView:
+        peers = {member.name: self._reports.get(member.name) for member in self._members}
+        return group.GroupView(self.report(), self._status, peers, self._blindness(), self._lost_data_centers)
+
+    def report(self) -> health_pb2.NodeReport:
+        node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
+        remedy = "check its address and account in the settings of recovery"
+        return health_pb2.NodeReport(
+            node=node.name,
+            version=self._version,
+            mode=self._settings.policy.value,
+            applied_index=status.applied_index,
+            state_digest=status.state_digest,
+            holds_lease=node.lease.live and self._feeds.serving,
+            has_readings=blindness is None,
+            has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
+            checked_cluster_ids=self._logins.checked,
+            login_problems=self._logins.problems,
+            problems=[
+                *(group.service_down(node.name, service) for service in self._feeds.services_down),
+                *filter(None, [blindness]),
+                *group.member_problems(node.name, status),
+                *self._problems,
+                *(
+                    group.not_ready("router-not-updated", f"{node.name} cannot update {error}", remedy)
+                    for error in self._router_errors()
+                ),
+            ],
+        )
+
+    def _blindness(self) -> Condition | None:
+        return group.why_blind(self._node.name, self._feeds.services_down, self._node.state.staleness)
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(_repeat(self._read_status, _GROUP_INTERVAL_S))
+                tasks.create_task(_repeat(self._read_reports, _GROUP_INTERVAL_S))
+                tasks.create_task(_repeat(self._check_node, _NODE_INTERVAL_S))
+        finally:
+            self._status, self._reports = None, {}
+            self._problems = [group.service_down(self._node.name, "recovery")]
+            while self._channels:
+                await self._channels.popitem()[1].close()
+
+    def _channel(self, endpoint: str) -> grpc.aio.Channel:
+        if endpoint not in self._channels:
+            self._channels[endpoint] = open_channel(endpoint, self._settings)
+        return self._channels[endpoint]
+
+    async def _read_status(self) -> None:
+        consensus = consensus_pb2_grpc.GroupServiceStub(self._channel(self._settings.consensus_endpoint))
+        status = self._status = await _or_none(consensus.GetStatus(consensus_pb2.GetStatusRequest(), timeout=_CALL_S))
+        if status is not None:
+            self._members = [member for member in status.members if member.member_id != status.member.member_id]
+
+    async def _read_reports(self) -> None:
+        await asyncio.gather(*map(self._read_report, self._members))
+
+    async def _read_report(self, member: consensus_pb2.Member) -> None:
+        response = None
+        if member.recovery_endpoint:
+            peer = health_pb2_grpc.HealthServiceStub(self._channel(member.recovery_endpoint))
+            response = await _or_none(peer.GetNodeReport(health_pb2.GetNodeReportRequest(), timeout=_CALL_S))
+        self._reports[member.name] = None if response is None else response.report
+
+    async def _check_node(self) -> None:
+        settings, name = self._settings, self._node.name
+        discovery = discovery_pb2_grpc.DiscoveryServiceStub(self._channel(settings.discovery_endpoint))
+        analysis = analysis_pb2_grpc.AnalysisServiceStub(self._channel(settings.analysis_endpoint))
+        probes, findings, gateway_serves, problems = await asyncio.gather(
+            _or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
+            _or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
+            _gateway_serves(settings),
+            asyncio.to_thread(self._file_problems),
+        )
+        if not gateway_serves:
+            problems.append(group.service_down(name, "gateway"))
+        if probes is not None and probes.outdated_count:
+            problems.append(group.overloaded(name))
+        self._problems = problems
+        self._lost_data_centers = () if findings is None else findings.lost_data_centers
+
+    def _file_problems(self) -> list[Condition]:
+        problems = list(hook_problems(self._node.name, self._node.side_effects.hooks))
+        if self._settings.tls_enabled:
+            authorities, _, chain = self._settings.tls_files
+            problems += group.certificate_problems(self._node.name, expiry_times(chain, authorities), utc_now())
+        return problems
+
+
+async def _repeat(poll: Callable[[], Awaitable[None]], interval_s: float) -> NoReturn:
+    while True:
+        await poll()
+        await asyncio.sleep(interval_s)
+
+
+async def _or_none(call: Awaitable[T]) -> T | None:
+    try:
+        return await call
+    except grpc.aio.AioRpcError:
+        end_if_cancelled()
+        return None
+
+
+async def _gateway_serves(settings: RecoverySettings) -> bool:
+    """Return whether the gateway of this node is healthy; True if the node has none."""
+    if not settings.gateway_endpoint:
+        return True
+    host, _, port = settings.gateway_endpoint.rpartition(":")
+    try:
+        context = None
+        if settings.tls_enabled:
+            authorities, key, chain = settings.tls_files
+            context = ssl.create_default_context(cafile=authorities)
+            context.load_cert_chain(chain, key)
+        async with asyncio.timeout(_CALL_S):
+            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context)
+            with closing(writer):
+                writer.write(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+                return (await reader.readline()).startswith(b"HTTP/1.1 200")
+    except (OSError, ValueError):
+        return False
+
+
+def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
+    """Yield a problem for each hook whose program cannot be started. No hook is called."""
+    for hook in hooks.hooks:
+        match hook.action:
+            case RunProgram((program, *_), environment) if "{" not in program:  # A placeholder has no value yet.
+                if shutil.which(program, path=environment.get("PATH")) is None:
+                    evidence = f"{program}, the program of hook {hook.subject}, is missing or not executable on {node}"
+                    yield group.not_ready("hook-missing", evidence, "install it, or remove the hook")
+            case _:
+                pass
+
+
+def expiry_times(chain_file: Path, authorities_file: Path) -> dict[str, datetime | None]:
+    """Return when a certificate chain and its authority expire, by file; None: the file cannot be read.
+
+    A bundle may keep authorities that are no longer used, so the one that issued the chain counts.
+    """
+    chain, authorities = _certificates(chain_file), _certificates(authorities_file)
+    issuers = []
+    for authority in authorities if chain else ():
+        with suppress(ValueError, TypeError, InvalidSignature):
+            chain[-1].verify_directly_issued_by(authority)
+            issuers.append(authority)
+    return {
+        str(chain_file): min((certificate.not_valid_after_utc for certificate in chain), default=None),
+        str(authorities_file): max((issuer.not_valid_after_utc for issuer in issuers or authorities), default=None),
+    }
+
+
+def _certificates(file: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(file.read_bytes())
+    except (OSError, ValueError):
+        return []

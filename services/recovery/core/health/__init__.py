@@ -1,0 +1,1 @@
+"""The rules of the verdict on health; `docs/health.md` explains them. Pure."""

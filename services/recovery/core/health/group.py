@@ -1,0 +1,206 @@
+"""The conditions of the group of nodes, and the problems that concern all clusters at once. Pure.
+
+Each node checks itself and publishes a `NodeReport`. Every node combines all reports, so the verdict does not depend on
+the node that is asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from functools import partial
+from itertools import combinations
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
+from primacy.consensus.v1 import consensus_pb2
+from primacy.recovery.v1.health_pb2 import NodeReport
+
+from services.recovery.core.gates.registry_gates import moment
+from services.recovery.core.health.verdict import DATA_CENTER_LOST, condition_of, problem
+from services.shared.registry.items import Registry, author
+
+STALE_AFTER: Final = timedelta(seconds=15)
+"""Three poll periods: if the newest reading of all servers is older, discovery has stopped probing."""
+RENEW_WITHIN: Final = timedelta(days=14)
+NO_QUORUM: Final = "no-quorum"
+
+not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
+_not_monitored: Final = partial(problem, Condition.TYPE_MONITORED)
+_not_serving: Final = partial(problem, Condition.TYPE_SERVICES)
+
+_MEMBER_BLOCKERS: Final = {
+    "NO_QUORUM": ("has no contact with a majority of the voters", "check its network"),
+    "NO_LEADER": ("knows no leader", "check its network"),
+    "STORE_STALLED": ("takes too long to write to its store", "check its disk"),
+    "STORE_FAILED": ("has a store that has failed or is full", "check its disk"),
+    "QUARANTINED": ("may have lost data, and does not vote", "replace it with a new member"),
+    "CLOCK_DRIFT": ("has no leader lease, because a clock drifts", "fix the clock"),
+    "NOT_READY": ("has no working recovery service", "see the log of recovery on that node"),
+    "CATCHING_UP": ("lags far behind", "wait, or check its disk and network"),
+    "VERSION": ("does not support the version of the group", "upgrade it"),
+    "REMOVED": ("was removed from the group", "stop it, or add it as a new member"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class GroupView:
+    """What one node knows about the group.
+
+    Attributes:
+        status: That of the local member; None: it does not respond.
+        peers: The recent report of each other member, by name; None: there is none.
+        blindness: Why this node has no recent readings; None: it has some.
+    """
+
+    local: NodeReport
+    status: consensus_pb2.GetStatusResponse | None
+    peers: Mapping[str, NodeReport | None] = field(default_factory=dict)
+    blindness: Condition | None = None
+    lost_data_centers: Sequence[LostDataCenter] = ()
+
+    @property
+    def reports(self) -> list[NodeReport]:
+        """The reports of all nodes that respond, in the same order on every node."""
+        return sorted((self.local, *filter(None, self.peers.values())), key=lambda report: report.node)
+
+
+def service_down(node: str, service: str) -> Condition:
+    return _not_serving("service-down", f"{service} on {node} is not serving", "start it, or see its log")
+
+
+def why_blind(node: str, services_down: Collection[str], staleness: timedelta | None) -> Condition | None:
+    """Return why a node has no recent readings of servers; None if it has some."""
+    for service in ("discovery", "analysis"):
+        if service in services_down:
+            return service_down(node, service)
+    if staleness is not None and staleness <= STALE_AFTER:
+        return None
+    evidence = f"{node} has no recent reading of any server"
+    return _not_monitored("no-readings", evidence, "see the log of discovery on that node", unknown=True)
+
+
+def overloaded(node: str) -> Condition:
+    evidence = f"{node} cannot read all servers in time"
+    return _not_monitored("old-readings", evidence, "give discovery more CPU, or raise its poll interval")
+
+
+def member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> Iterator[Condition]:
+    names = {number: name.removeprefix("BLOCKER_") for name, number in consensus_pb2.Blocker.items()}
+    for blocker in status.blockers:
+        name = names.get(blocker, "BLOCKED")
+        evidence, remedy = _MEMBER_BLOCKERS.get(name, ("is blocked", "see its log"))
+        yield _not_serving(f"member-{name.lower().replace('_', '-')}", f"consensus on {node} {evidence}", remedy)
+
+
+def certificate_problems(node: str, expiry_times: Mapping[str, datetime | None], now: datetime) -> Iterator[Condition]:
+    """Yield a problem for each file whose certificate expires soon, or cannot be read (None)."""
+    invalid = partial(problem, Condition.TYPE_CERTIFICATES, remedy="replace the file; services need no restart")
+    for file, expiry in expiry_times.items():
+        if expiry is None:
+            yield invalid("certificate-unreadable", f"{file} on {node} has no readable certificate")
+        elif expiry <= now:
+            yield invalid("certificate-expired", f"{file} on {node} expired at {moment(expiry)}", critical=True)
+        elif expiry - now < RENEW_WITHIN:
+            yield invalid("certificate-expires", f"{file} on {node} expires at {moment(expiry)}")
+
+
+def group_conditions(
+    view: GroupView, leader: str, cluster_ids: Collection[str], registry: Registry, paused_until: datetime | None
+) -> list[Condition]:
+    """Return the conditions of the group, in the order of their types.
+
+    Args:
+        leader: The current leader, which is newer than the status in the view; empty: there is none.
+        paused_until: The end of the pause by the brake; None: there is no pause.
+    """
+    no_quorum = _quorum_problem(view, leader)
+    problems = [
+        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, no_quorum.remedy)) if no_quorum else ()),
+        *_coverage_problems(view, cluster_ids),
+        *_automation_problems(view, leader, registry, paused_until),
+        *(reported for report in view.reports for reported in report.problems),
+        *_silent_nodes(view),
+        *_differences(view.reports),
+    ]
+    proofs = {
+        Condition.TYPE_MONITORED: "every responding node reads its servers in time",
+        Condition.TYPE_FAILOVER_READY: "automatic recoveries are neither switched off nor paused",
+        Condition.TYPE_QUORUM: f"{leader} leads a majority of the voters",
+        Condition.TYPE_SERVICES: f"all services are serving on {', '.join(report.node for report in view.reports)}",
+        Condition.TYPE_CERTIFICATES: f"no certificate in use expires within {RENEW_WITHIN.days} days",
+        Condition.TYPE_VERSIONS: f"all nodes run version {view.local.version}",
+    }
+    return [condition_of(condition_type, problems, proof) for condition_type, proof in proofs.items()]
+
+
+def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
+    status = view.status
+    if status is None:
+        down = service_down(view.local.node, "consensus")
+        return problem(Condition.TYPE_QUORUM, down.reason, down.evidence, down.remedy, unknown=True)
+    if leader and status.quorum_have >= status.quorum_need:
+        return None
+    evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
+    return problem(
+        Condition.TYPE_QUORUM, NO_QUORUM, evidence, "start or reconnect a majority of the nodes", critical=True
+    )
+
+
+def _coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterator[Condition]:
+    for lost in view.lost_data_centers:
+        evidence = (
+            f"data center {lost.name} is lost: {lost.unreachable_count} of {lost.server_count} servers do not respond"
+        )
+        yield _not_monitored(DATA_CENTER_LOST, evidence, "check the power and the network there", critical=True)
+    node, remedy = view.local.node, "add a server with `primacy discover HOST:PORT`"
+    if not cluster_ids:
+        yield _not_monitored("no-clusters", f"{node} knows no cluster", remedy, unknown=True)
+    for report in filter(None, view.peers.values()):
+        if missing := set(report.checked_cluster_ids).difference(cluster_ids):
+            evidence = f"{report.node} manages cluster {min(missing)}, which {node} does not know"
+            yield _not_monitored("cluster-missing", evidence, remedy, unknown=True)
+    if view.blindness is not None:
+        yield _not_monitored(view.blindness.reason, view.blindness.evidence, view.blindness.remedy, unknown=True)
+
+
+def _automation_problems(
+    view: GroupView, leader: str, registry: Registry, paused_until: datetime | None
+) -> Iterator[Condition]:
+    if (switch := registry.recoveries_off) is not None:
+        evidence = f"automatic recoveries are switched off by {author(switch.written)}"
+        yield not_ready("recoveries-off", evidence, "`primacy setting set recoveries on --reason …`")
+    if paused_until is not None:
+        evidence = f"after too many automatic recoveries, further ones are paused until {moment(paused_until)}"
+        yield not_ready("brake", evidence, "check them, then run `primacy acknowledge --all --comment …`")
+    if not any(report.holds_lease for report in view.reports):
+        evidence = "no node is known to hold the lease that a recovery needs"
+        yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)
+
+
+def _silent_nodes(view: GroupView) -> Iterator[Condition]:
+    if names := ", ".join(sorted(name for name, report in view.peers.items() if report is None)):
+        why = (
+            "node-down",
+            f"recovery on {names} does not respond",
+            "start the node, or check the network and the recovery endpoint of its member",
+        )
+        yield _not_serving(*why)
+        yield problem(Condition.TYPE_CERTIFICATES, *why, unknown=True)
+        yield problem(Condition.TYPE_VERSIONS, *why, unknown=True)
+
+
+def _differences(reports: Sequence[NodeReport]) -> Iterator[Condition]:
+    for first, second in combinations(reports, 2):
+        comparable = first.applied_index == second.applied_index and first.state_digest and second.state_digest
+        if comparable and first.state_digest != second.state_digest:
+            evidence = f"{first.node} and {second.node} have applied the same log entries, but their states differ"
+            remedy = "keep copies of both stores, and replace the member that differs from the majority"
+            yield _not_serving("states-differ", evidence, remedy, critical=True)
+        if first.version != second.version:
+            evidence = f"{first.node} runs version {first.version}, {second.node} runs {second.version}"
+            yield problem(Condition.TYPE_VERSIONS, "versions-differ", evidence, "complete the upgrade")
+        if first.mode != second.mode:
+            evidence = f"{first.node} runs in mode {first.mode}, {second.node} in mode {second.mode}"
+            yield not_ready("modes-differ", evidence, "give all nodes the same PRIMACY_RECOVERY_POLICY")

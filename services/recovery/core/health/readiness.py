@@ -1,0 +1,185 @@
+"""`FailoverReady`: whether a failed primary would be replaced automatically now. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1.health_pb2 import NodeReport
+
+from services.recovery.core.gates.registry_gates import BY_HAND, Closed
+from services.recovery.core.health.group import not_ready
+from services.recovery.core.health.verdict import condition_of
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.plan.planning import kind_if_dead
+from services.recovery.core.plan.relocation import is_group_member
+from services.recovery.core.procedures.dry_run import plan
+from services.recovery.core.procedures.machine import SideEffects
+from services.recovery.core.situation import Situation
+from services.shared.registry.policy import LossRule, Mode, Policy
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading_update import with_age
+from services.shared.topology.server import GroupMemberState
+
+RECOVERY_BLOCKED: Final = "recovery-blocked"
+_NOT_REHEARSED: Final = not_ready(
+    "not-rehearsed", "no failover was rehearsed since the cluster or its policy changed", "wait", unknown=True
+)
+_NOT_PUBLISHED: Final = not_ready(
+    "no-primary", "the cluster has no published primary", "make exactly one server writable, with a running replica"
+)
+_EXPECTED_BLOCKERS: Final = frozenset({
+    BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN, BlockerKind.GRACE,  # Part of every recovery.
+    BlockerKind.DOWNTIME, BlockerKind.MAINTENANCE, BlockerKind.POLICY,  # Decisions of an operator.
+})  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class DryRun:
+    """The result of a rehearsal.
+
+    Attributes:
+        plan: The failover after a crash; None: no replica would be promoted.
+        refusal: Why a crashed or a silent primary would not be replaced; None: both would.
+    """
+
+    plan: Plan | None
+    refusal: Condition | None = None
+
+
+def rehearse(situation: Situation, side_effects: SideEffects) -> DryRun:
+    """Run the automatic failover of a primary against a model of the servers."""
+    # A real failover reads the servers again, so the age of readings must not count here; `Monitored` reports it.
+    renewed = [with_age(server, outdated=False) for server in situation.cluster if server.reading.outdated]
+    if renewed:
+        situation = replace(situation, snapshot=situation.snapshot.with_instances(renewed))
+    reading, primary = situation.primary.reading, situation.failed
+    now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
+    situation = replace(situation, kind=kind_if_dead(situation), now=now, automatic=True)
+
+    crash = plan(situation, side_effects)
+    if crash.chosen is None:
+        remedy = f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica"
+        evidence = f"a failover would be refused: {crash.refusal_reason}"
+        return DryRun(None, not_ready("failover-refused", evidence, remedy, primary))
+    crash = replace(crash, steps=())  # Thousands of results are kept.
+    if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # The two cases differ only in the loss.
+        return DryRun(crash)
+    silence = plan(situation, side_effects, until_writable=True, hangs=True)
+    if silence.chosen is not None:
+        return DryRun(crash)
+    evidence = f"a primary that hangs or is cut off would not be replaced: {silence.refusal_reason}"
+    remedy = "raise the semi-sync timeout to an hour or more, require a fence by a hook, or relax the loss rule"
+    return DryRun(crash, not_ready("silent-primary-refused", evidence, remedy, primary))
+
+
+def failover_ready(
+    primary: Instance | None,
+    members: Sequence[Instance],
+    policy: Policy,
+    obstacles: Iterable[Condition],
+    dry_run: DryRun | None,
+    *,
+    is_published: bool,
+) -> Condition:
+    """Return the condition of a cluster.
+
+    Args:
+        obstacles: The problems that a dry run cannot find: gates, logins, and those of the group.
+        dry_run: None: there is no valid one.
+    """
+    problems, proof = list(obstacles), ""
+    accepted = _acceptance(primary, policy)
+    if primary is not None and is_group_member(primary):
+        proof = "its Galera cluster or replication group replaces a failed member by itself"
+        problems = list(_group_problems(members))
+    elif len(members) == 1:
+        problems = [not_ready("no-replica", f"{members[0].key} has no replica", "add a replica", members[0].key)]
+        accepted = accepted or "it is a lone server"
+    elif not is_published:
+        problems.append(_NOT_PUBLISHED)
+    elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
+        problems.append((dry_run and dry_run.refusal) or _NOT_REHEARSED)
+    else:
+        lost = ", ".join(map(str, dry_run.plan.lost_replicas))
+        proof = f"a dry run promotes {dry_run.plan.chosen}" + (f"; {lost} could not replicate from it" if lost else "")
+    condition = condition_of(Condition.TYPE_FAILOVER_READY, problems, proof)
+    if problems:
+        condition.accepted = accepted
+    return condition
+
+
+def _acceptance(primary: Instance | None, policy: Policy) -> str:
+    """Return how an operator has excluded a primary from automatic failovers; empty if none has."""
+    if policy.mode is not Mode.ACT:
+        return f"the mode is {policy.mode.value}"
+    if primary is not None and primary.maintenance is not None:
+        return f"maintenance by {primary.maintenance.owner}"
+    if primary is not None and primary.downtime is not None and primary.downtime.by_operator:
+        return f"downtime by {primary.downtime.owner}"
+    return ""
+
+
+def _group_problems(members: Sequence[Instance]) -> Iterator[Condition]:
+    """Yield a problem unless a majority of a Galera cluster or replication group would remain after a failure."""
+    groups = [server.group for server in members if server.group is not None and not server.reading.has_failed]
+    online = sum(group.state is GroupMemberState.ONLINE for group in groups)
+    if online < 3:
+        evidence = f"its group needs three online members to keep a majority after a failure, and has {online}"
+        yield not_ready("group-without-spare", evidence, "start or add a member")
+
+
+def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) -> Iterator[Condition]:
+    """Yield the recoveries that are blocked now, then the gates that would block a failover."""
+    for finding in blocked:
+        if finding.blocker not in _EXPECTED_BLOCKERS:
+            evidence = f"the recovery of {finding.instance} is blocked: {finding.reason}"
+            remedy = finding.unblocks.replace("`primacy recover`", f"`primacy recover {finding.instance}`")
+            yield not_ready(RECOVERY_BLOCKED, evidence, remedy, finding.instance)
+    for gate in gates:
+        evidence = f"an automatic failover would be blocked: {gate.reason}"
+        yield not_ready(gate.blocker.value.replace("_", "-"), evidence, gate.unblocks.removesuffix(f"; {BY_HAND}"))
+
+
+def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
+    if policy.fence_required and nodes_without_hook:
+        evidence = f"policy requires a fence, but there is no fencing hook on {', '.join(nodes_without_hook)}"
+        yield not_ready(
+            "no-fencing-hook", evidence, "add one to PRIMACY_RECOVERY_HOOKS_FILE, or do not require a fence"
+        )
+
+
+def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:
+    """Return a problem for each cluster unless every node has logged in there: any node may lead at the failure."""
+    problems: dict[str, Condition] = {}
+    for report in reversed(reports):
+        evidence = f"{report.node} has not checked recovery's account in this cluster yet"
+        unchecked = not_ready("login-unchecked", evidence, "wait, or check that it knows the cluster", unknown=True)
+        problems |= dict.fromkeys(set(cluster_ids).difference(report.checked_cluster_ids), unchecked)
+    for report in reversed(reports):
+        problems.update(report.login_problems)
+    return problems
+
+
+def login_failed(node: str, server: InstanceKey, error: str) -> Condition:
+    remedy = f"check recovery's account on that server, and its password file on {node}"
+    return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", remedy, server)
+
+
+def privileges_missing(server: InstanceKey, privileges: Sequence[str], grant: str) -> Condition:
+    evidence = f"recovery's account lacks {', '.join(privileges)} on {server}"
+    return not_ready("privileges-missing", evidence, f"run `{grant}`", server)
+
+
+def replication_account_missing(node: str, server: InstanceKey) -> Condition:
+    return not_ready(
+        "no-replication-account",
+        f"{server} has no stored replication account (START REPLICA USER=…), and recovery on {node} knows none:"
+        " it could not connect to a new primary",
+        "set PRIMACY_RECOVERY_REPLICATION_USER and its password file, or store the account in the channel",
+        server,
+    )

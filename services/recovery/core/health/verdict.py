@@ -1,0 +1,139 @@
+"""Combines problems into conditions, and conditions into a verdict. Pure.
+
+A problem is a `Condition` that is not true. Messages are shared, so no function changes one that it was given.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from copy import deepcopy
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, SEVERITY_WARNING, Condition
+from primacy.recovery.v1 import health_pb2 as pb
+
+from services.shared.topology.key import InstanceKey
+
+PENDING_FOR: Final = timedelta(seconds=5)
+"""Long enough for an election, the restart of a service, or the second attempt of a login."""
+DATA_CENTER_LOST: Final = "data-center-lost"
+OF_ANALYSIS: Final = (
+    Condition.TYPE_MONITORED,
+    Condition.TYPE_WRITABLE,
+    Condition.TYPE_REPLICATING,
+    Condition.TYPE_CONSISTENT,
+    Condition.TYPE_DURABLE,
+)
+
+
+def problem(
+    condition_type: Condition.Type.ValueType,
+    reason: str,
+    evidence: str,
+    remedy: str,
+    instance: InstanceKey | None = None,
+    *,
+    critical: bool = False,
+    unknown: bool = False,
+) -> Condition:
+    """Return a condition that is false, or that lacks evidence if `unknown`."""
+    condition = Condition(
+        type=condition_type,
+        status=Condition.STATUS_UNKNOWN if unknown else Condition.STATUS_FALSE,
+        severity=SEVERITY_CRITICAL if critical else SEVERITY_WARNING,
+        reason=reason,
+        evidence=evidence,
+        remedy=remedy,
+    )
+    if instance is not None:
+        condition.instance.host, condition.instance.port = instance.host, instance.port
+    return condition
+
+
+def condition_of(condition_type: Condition.Type.ValueType, problems: Iterable[Condition], proof: str) -> Condition:
+    """Return a copy of the first of the worst problems of a type; without one, a true condition with its proof."""
+    worst = max((cause for cause in problems if cause.type == condition_type), key=verdict_of, default=None)
+    if worst is None:
+        return Condition(type=condition_type, status=Condition.STATUS_TRUE, evidence=proof)
+    return deepcopy(worst)
+
+
+def verdict_of(condition: Condition) -> pb.Verdict.ValueType:
+    if condition.status == Condition.STATUS_TRUE or condition.accepted:
+        return pb.VERDICT_HEALTHY
+    if condition.pending:
+        return pb.VERDICT_PENDING
+    if condition.status != Condition.STATUS_FALSE:
+        return pb.VERDICT_UNKNOWN
+    return pb.VERDICT_CRITICAL if condition.severity == SEVERITY_CRITICAL else pb.VERDICT_WARNING
+
+
+def cause_of(conditions: Iterable[Condition]) -> Condition:
+    """Return the first of the conditions with the worst verdict."""
+    return max(conditions, key=lambda condition: (verdict_of(condition), condition.severity))
+
+
+def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
+    """Return whether the alarm about the group covers a problem of a cluster. It never covers a critical one."""
+    reasons = {condition.reason for condition in group if condition.reason}
+    return cause.severity != SEVERITY_CRITICAL and not reasons.isdisjoint((cause.reason, DATA_CENTER_LOST))
+
+
+def type_name(condition: Condition) -> str:
+    """Return the name of a condition, such as `FailoverReady`."""
+    return Condition.Type.Name(condition.type).removeprefix("TYPE_").title().replace("_", "")
+
+
+def dated(condition: Condition, earlier: Iterable[Condition], now: datetime) -> Condition:
+    """Return a condition with its transition time, and pending if it was healthy until recently.
+
+    A change of the cause neither restarts that period nor ends an alarm.
+    """
+    before = next((known for known in earlier if known.type == condition.type), None)
+    result, is_healthy = deepcopy(condition), verdict_of(condition) == pb.VERDICT_HEALTHY
+    if before is None or (verdict_of(before) == pb.VERDICT_HEALTHY) is not is_healthy:
+        result.transition_time.FromDatetime(now)
+        result.pending = not is_healthy
+    else:
+        since = before.transition_time.ToDatetime(UTC)
+        result.transition_time.FromDatetime(since if before.pending or before.status == condition.status else now)
+        result.pending = before.pending and timedelta() <= now - since < PENDING_FOR
+    return result
+
+
+def analysed_conditions(
+    reported: Iterable[Condition], blindness: Condition | None, earlier: Sequence[Condition], now: datetime
+) -> list[Condition]:
+    """Return the five conditions of analysis; one that is missing is unknown.
+
+    Args:
+        blindness: Why this node has no recent readings, which makes all five unknown; None: it has some.
+    """
+    by_type = {condition.type: condition for condition in reported if blindness is None}
+    why = (
+        ("not-analysed", "analysis has not reported on this cluster", "wait, or see the log of analysis")
+        if blindness is None
+        else (blindness.reason, blindness.evidence, blindness.remedy)
+    )
+    return [by_type.get(kind) or dated(problem(kind, *why, unknown=True), earlier, now) for kind in OF_ANALYSIS]
+
+
+def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:
+    cause = cause_of(conditions)
+    verdict = verdict_of(cause)
+    cause_type = None if verdict == pb.VERDICT_HEALTHY else cause.type
+    return pb.ClusterHealth(cluster_id=cluster_id, name=name, conditions=conditions, verdict=verdict, cause=cause_type)
+
+
+def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:
+    """Return the worst verdict with its cause. The group comes first: it may explain the clusters."""
+    cause = cause_of(conditions)
+    verdict, summary = verdict_of(cause), cause.evidence
+    unhealthy = [cluster for cluster in clusters if cluster.verdict != pb.VERDICT_HEALTHY]
+    worst = min(unhealthy, key=lambda cluster: (-cluster.verdict, cluster.name), default=None)
+    if worst is not None and worst.verdict > verdict:
+        verdict, summary = worst.verdict, f"{worst.name}: {cause_of(worst.conditions).evidence}"
+    elif verdict == pb.VERDICT_HEALTHY:
+        summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
+    return pb.FleetHealth(verdict=verdict, summary=summary, conditions=conditions)

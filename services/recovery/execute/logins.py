@@ -1,0 +1,187 @@
+"""Checks with fresh logins that recovery's account would work in a failover. Changes no server.
+
+Each cluster has a turn once a minute, and sooner after a failure or a change. A turn covers all servers of the cluster.
+In a fleet that is too large for that, it covers those that failed or were checked longest ago.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Final, NoReturn
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.health.readiness import login_failed, privileges_missing, replication_account_missing
+from services.recovery.execute.queries import lacks_replication_account
+from services.recovery.execute.session import FencedSession
+from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.execute.steps import describe
+from services.recovery.execute.waiting import TimeLimit
+from services.recovery.node.node import RecoveryNode
+from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
+from services.shared.registry.policy import Mode
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.logs import TaskThreads
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_PERIOD_S: Final = 60.0
+_RETRY_S: Final = 2.0
+"""Pause after the first failure; it doubles three times."""
+_LOGINS_PER_S: Final = 10
+_THREADS: Final = 4
+_TICK_S: Final = 0.5
+_TIMEOUT: Final = timedelta(seconds=5)
+_TASKS: Final = (Task.PROBE, Task.RECOVER, Task.FENCE)
+
+
+@dataclass(slots=True)
+class _ClusterLogins:
+    """The checks of one cluster. Times are monotonic.
+
+    Attributes:
+        version: That of the cluster when `servers` were selected.
+        basis: What the last turn depended on; its result is void when this changes.
+    """
+
+    version: object = None
+    basis: object = None
+    servers: list[Instance] = field(default_factory=list)
+    due_s: float = 0.0
+    valid_until_s: float = 0.0
+    failed_turns: int = 0
+    checked_s: dict[InstanceKey, float] = field(default_factory=dict)
+    problems: dict[InstanceKey, Condition] = field(default_factory=dict)
+
+
+class LoginChecks:
+    """Logs in to the servers of all published clusters, on threads that no recovery uses."""
+
+    def __init__(self, node: RecoveryNode, settings: ExecutorSettings) -> None:
+        self._node = node
+        self._settings = settings
+        self._clusters: dict[str, _ClusterLogins] = {}
+        self._running: set[str] = set()
+        self._next_login_s = 0.0
+
+    @property
+    def checked(self) -> list[str]:
+        """The clusters that have had a turn recently, whatever its result."""
+        now_s = time.monotonic()
+        return [cluster_id for cluster_id, logins in self._clusters.items() if now_s < logins.valid_until_s]
+
+    @property
+    def problems(self) -> dict[str, Condition]:
+        """The first problem of each cluster that has one."""
+        failed = ((cluster_id, logins.problems) for cluster_id, logins in self._clusters.items() if logins.problems)
+        return {cluster_id: problems[min(problems)] for cluster_id, problems in failed}
+
+    async def run(self) -> NoReturn:
+        """Check clusters until cancelled."""
+        state, threads = self._node.state, TaskThreads(_THREADS, thread_name_prefix="logins")
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                while True:
+                    await asyncio.sleep(_TICK_S)
+                    if not state.ready or state.is_failing_over(utc_now()):
+                        continue
+                    await self._update_clusters()
+                    for cluster_id in self._due()[: 2 * _THREADS - len(self._running)]:
+                        self._running.add(cluster_id)
+                        tasks.create_task(self._turn(cluster_id, self._clusters[cluster_id], threads))
+        finally:
+            self._running.clear()
+            threads.shutdown(wait=False, cancel_futures=True)
+        raise AssertionError("the loop ends only by cancellation")
+
+    async def _update_clusters(self) -> None:
+        state, password = self._node.state, self._settings.connection.current_password()
+        self._clusters = {
+            cluster_id: self._clusters.get(cluster_id) or _ClusterLogins()
+            for cluster_id in state.primaries.keys() & state.snapshot.clusters.keys()
+        }
+        now_s, topology = time.monotonic(), self._node.policies.topology()
+        versions = {cluster_id: (state.version_of(cluster_id), password) for cluster_id in self._clusters}
+        for cluster_id, logins in self._clusters.items():
+            if logins.version == versions[cluster_id]:
+                continue
+            logins.version = versions[cluster_id]
+            logins.servers = [server for server in topology.members(cluster_id) if self._is_checked(server)]
+            accounts = {server.key: _accounts_of(server) for server in logins.servers}
+            if logins.basis != (accounts, password):
+                logins.basis, logins.valid_until_s = (accounts, password), 0.0
+                logins.due_s = min(logins.due_s, now_s)
+                logins.problems = {key: problem for key, problem in logins.problems.items() if key in accounts}
+            await asyncio.sleep(0)
+
+    def _is_checked(self, server: Instance) -> bool:
+        mode = self._node.policies.policy(server.cluster_id, server.key).mode
+        return mode is not Mode.OBSERVE and server.maintenance is None and not server.reading.has_failed
+
+    def _due(self) -> list[str]:
+        now_s = time.monotonic()
+        due = sorted(
+            (logins.due_s, cluster_id) for cluster_id, logins in self._clusters.items() if logins.due_s <= now_s
+        )
+        return [cluster_id for _, cluster_id in due if cluster_id not in self._running]
+
+    async def _turn(self, cluster_id: str, logins: _ClusterLogins, threads: TaskThreads) -> None:
+        period_s = max(_PERIOD_S, len(self._clusters) / _LOGINS_PER_S)
+        share = period_s * _LOGINS_PER_S / max(1, len(self._node.state.snapshot.instances))
+        basis = logins.basis
+        servers = sorted(
+            logins.servers, key=lambda server: (server.key not in logins.problems, logins.checked_s.get(server.key, 0))
+        )
+        for server in servers[: max(1, int(share * len(servers)))]:
+            problem = await self._check(server, threads)
+            if logins.basis is not basis:
+                break
+            logins.checked_s[server.key] = time.monotonic()
+            logins.problems.pop(server.key, None)
+            if problem is not None:
+                logins.problems[server.key] = problem
+                break  # Further refused logins would add nothing, and count towards a lock of the account.
+        self._running.discard(cluster_id)
+        now_s = logins.due_s = time.monotonic()
+        if logins.basis is basis:
+            logins.due_s += _RETRY_S * 2 ** min(logins.failed_turns, 3) if logins.problems else period_s
+            logins.failed_turns = logins.failed_turns + 1 if logins.problems else 0
+            logins.valid_until_s = now_s + 3 * period_s
+
+    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | None:
+        now_s = time.monotonic()
+        self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
+        await asyncio.sleep(self._next_login_s - now_s)
+        session, limit = self._settings.session(server.key), TimeLimit(_TIMEOUT)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(threads, self._log_in, session, server, limit)
+        finally:
+            limit.end()
+            session.abort()
+
+    def _log_in(self, session: FencedSession, server: Instance, limit: TimeLimit) -> Condition | None:
+        limit.begin(session.abort)
+        try:
+            with session:
+                rows = session.query("SHOW GRANTS", within=_TIMEOUT)[0]
+                grants = [str(grant) for row in rows for grant in row.values()]
+                if missing := missing_privileges(grants, _TASKS, session.dialect):
+                    account = str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"])
+                    return privileges_missing(server.key, missing, grant_statement(missing, account))
+                if lacks_replication_account(session, self._settings.credentials, server):
+                    return replication_account_missing(self._node.name, server.key)
+        except MysqlError as error:
+            return login_failed(self._node.name, server.key, describe(error))
+        except (LookupError, ValueError, OSError) as error:  # One server must not end the checks of the others.
+            return login_failed(self._node.name, server.key, f"{type(error).__name__}: {error}")
+        return None
+
+
+def _accounts_of(server: Instance) -> object:
+    """Return the values whose change suggests that a server's accounts have changed."""
+    channels = server.channels_in_use
+    return server.server_uuid, [(channel.io_state, channel.settings and channel.settings.user) for channel in channels]

@@ -1,0 +1,259 @@
+"""Keeps the verdict on health up to date; the rules are in `core/health`.
+
+A cluster is assessed when its evidence changes, and in turns, because gates open and alarms begin without an event.
+An assessment is cheap. A rehearsal takes milliseconds, so rehearsals have a budget of CPU time and pause for failovers.
+A cluster that waits for its rehearsal is not ready.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from itertools import islice
+from typing import Final, NoReturn
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import health_pb2 as pb
+
+from services.recovery.app import RecoveryApp
+from services.recovery.core.health import readiness
+from services.recovery.core.health.group import GroupView, group_conditions, not_ready
+from services.recovery.core.health.readiness import DryRun
+from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health
+from services.recovery.core.model.finding import BlockedFinding
+from services.recovery.core.plan.relocation import is_group_member
+from services.recovery.messages.convert import rehearsal_to_proto
+from services.shared.registry.observers import Observation, Observer, ObserverStanding
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.watching import WatchEnded, Watchers
+from services.shared.topology.convert import key_to_proto
+from services.shared.topology.instance import Instance
+from services.shared.topology.snapshot import Cluster, TopologySnapshot
+
+log = logging.getLogger(__name__)
+
+_TICK_S: Final = 0.5
+_TURNS_PER_TICK: Final = 20
+_SLICE_S: Final = 0.003
+"""Time after which other tasks may run."""
+_CPU_SHARE, _CPU_BURST_S = 0.04, 0.5
+"""The budget of rehearsals: their share of a core, and the most that can be saved up."""
+_REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.06
+"""Interval of rehearsals while only positions change: the least one, and that of a large fleet."""
+_MOST_UNREAD: Final = 120
+
+
+@dataclass(frozen=True, slots=True)
+class _SharedEvidence:
+    """What the assessments of all clusters depend on."""
+
+    blindness: Condition | None = None
+    obstacles: Sequence[Condition] = ()
+    observers: Sequence[Observer] = ()
+    nodes_without_fencing_hook: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Rehearsed:
+    """A dry run, with the version of the cluster and the monotonic time at which it was made."""
+
+    version: object
+    time_s: float
+    dry_run: DryRun
+    summary: pb.Rehearsal | None
+
+
+class HealthMonitor:
+    """The verdict of this node.
+
+    Attributes:
+        clusters: By ID. They change together with `fleet`, and with the message to watchers.
+    """
+
+    def __init__(self, app: RecoveryApp, view: Callable[[], GroupView], now: Callable[[], datetime] = utc_now) -> None:
+        self._app = app
+        self._state = app.node.state
+        self._view = view
+        self._now = now
+        self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
+        self.clusters: dict[str, pb.ClusterHealth] = {}
+        self._watchers = Watchers[pb.WatchHealthResponse](_MOST_UNREAD)
+        self._refreshing = asyncio.Lock()
+        self._shared = _SharedEvidence()
+        self._logins: Mapping[str, Condition] = {}
+        self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
+        self._assessed: dict[str, object] = {}
+        """The evidence of the last assessment of each cluster, oldest first."""
+        self._rehearsed: dict[str, _Rehearsed] = {}
+        self._waiting: dict[str, None] = {}
+        """Clusters that wait for a rehearsal, longest first."""
+        self._budget_s, self._budget_time_s = _CPU_BURST_S, time.monotonic()
+
+    async def run(self) -> NoReturn:
+        """Refresh the verdict until cancelled."""
+        while True:
+            await self.refresh()
+            await asyncio.sleep(_TICK_S)
+
+    async def watch(self) -> AsyncGenerator[pb.WatchHealthResponse, None]:
+        """Yield the whole verdict, then its changes. Nothing is sent while the verdict cannot be refreshed."""
+        await self.refresh()
+        everything = pb.WatchHealthResponse(fleet=self.fleet, changed=self.clusters.values())
+        with self._watchers.join([everything]) as watcher:
+            try:
+                while True:
+                    if (change := await watcher.next(_REHEARSE_EVERY_S)) is not None:
+                        yield change
+            except WatchEnded:
+                return
+
+    def end_watches(self) -> None:
+        self._watchers.end()
+
+    async def refresh(self) -> None:
+        """Bring the verdict up to date with everything that this node knows."""
+        async with self._refreshing:
+            try:
+                await self._refresh()
+            except Exception:  # Metrics and messages must not keep showing the last verdict.
+                self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
+                raise
+
+    async def _refresh(self) -> None:
+        state = self._state
+        state.note_time(self._now())
+        topology = self._app.node.policies.topology()
+        conditions = self._assess_group(topology)
+        evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in topology.clusters.items()}
+        turns = (*islice(self._waiting, _TURNS_PER_TICK), *islice(self._assessed, _TURNS_PER_TICK))
+        affected = (cluster_id for cluster_id in evidence if evidence[cluster_id] != self._assessed.get(cluster_id))
+        due = [cluster_id for cluster_id in dict.fromkeys((*turns, *affected)) if cluster_id in evidence]
+
+        changed, slice_start_s = [], time.monotonic()
+        for cluster_id in due:
+            health = self._assess(topology.clusters[cluster_id], topology)
+            if health != self.clusters.get(cluster_id):
+                changed.append(health)
+            if time.monotonic() - slice_start_s > _SLICE_S:
+                await asyncio.sleep(_SLICE_S)
+                slice_start_s = time.monotonic()
+
+        removed = sorted(self.clusters.keys() - evidence.keys())
+        for cluster_id in removed:
+            for table in (self.clusters, self._assessed, self._rehearsed, self._waiting):
+                table.pop(cluster_id, None)
+        for cluster_id in due:
+            self._assessed.pop(cluster_id, None)
+            self._assessed[cluster_id] = evidence[cluster_id]
+        self.clusters.update((health.cluster_id, health) for health in changed)
+        self.fleet = fleet_health(conditions, self.clusters.values())
+        self.fleet.node = self._app.node.name
+        if state.staleness is not None:
+            self.fleet.staleness.FromTimedelta(state.staleness)
+        self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed))
+
+    def _assess_group(self, topology: TopologySnapshot) -> list[Condition]:
+        """Return the conditions of the group, and update what follows from it for clusters."""
+        state, view, now = self._state, self._view(), self._now()
+        paused_until = self._app.node.policies.brake.until(state.records.values(), now)
+        conditions = group_conditions(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
+        obstacles = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
+        if (blindness := view.blindness) is not None:
+            obstacles.append(not_ready(blindness.reason, blindness.evidence, blindness.remedy, unknown=True))
+        observers = [
+            Observer(name, ObserverStanding.AGREES if report and report.has_readings else ObserverStanding.SILENT)
+            for name, report in sorted({**view.peers, view.local.node: view.local}.items())
+        ]
+        without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
+        if (shared := _SharedEvidence(blindness, obstacles, observers, without_hook)) != self._shared:
+            self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
+        # A node without readings does not lead, and the group's conditions report it.
+        self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
+        self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
+        for finding in self._app.blocked_on_any_node:
+            blocked[finding.cluster_id].append(finding)
+        return [dated(condition, self.fleet.conditions, now) for condition in conditions]
+
+    def _evidence(self, cluster: Cluster) -> object:
+        """Return a value that changes when a cluster must be assessed again."""
+        state, cluster_id = self._state, cluster.cluster_id
+        return (
+            cluster,
+            state.version_of(cluster_id),
+            state.conditions.get(cluster_id),
+            self._shared,
+            self._logins.get(cluster_id),
+            self._blocked.get(cluster_id),
+        )
+
+    def _assess(self, cluster: Cluster, topology: TopologySnapshot) -> pb.ClusterHealth:
+        state, shared, cluster_id, now = self._state, self._shared, cluster.cluster_id, self._now()
+        published, members = state.primaries.get(cluster_id), topology.members(cluster_id)
+        endpoint = published.endpoint if published else cluster.primary
+        primary = topology.at(endpoint) if endpoint else None
+        policy = self._app.node.policies.policy(cluster_id, primary.key if primary else None)
+        gates = self._app.gates_ahead(primary, Observation(shared.observers)) if primary else ()
+        obstacles = (
+            *readiness.gate_problems(self._blocked.get(cluster_id, ()), gates),
+            *shared.obstacles,
+            *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
+            *filter(None, [self._logins.get(cluster_id)]),
+        )
+        rehearsed = None
+        if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:
+            rehearsed = self._rehearsal(cluster_id, primary, len(topology.instances))
+        else:
+            self._waiting.pop(cluster_id, None)
+        dry_run = rehearsed.dry_run if rehearsed else None
+        ready = readiness.failover_ready(
+            primary, members, policy, obstacles, dry_run, is_published=bool(published and primary)
+        )
+
+        earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
+        analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
+        name = state.lasting_alias(cluster_id, cluster.alias) or cluster_id
+        health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now)])
+        if published:
+            health.primary.CopyFrom(key_to_proto(published.endpoint))
+        if rehearsed and rehearsed.summary:
+            health.rehearsal.CopyFrom(rehearsed.summary)
+        return health
+
+    def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:
+        """Return a valid rehearsal, a new one if the budget allows. A refusal stands until the next rehearsal."""
+        version, now_s = (self._state.version_of(cluster_id), primary.key), time.monotonic()
+        interval_s = max(_REHEARSE_EVERY_S, fleet_size * _REHEARSE_EVERY_S_PER_SERVER)
+        last = self._rehearsed.get(cluster_id)
+        age_s = now_s - last.time_s if last and last.version == version else float("inf")
+        if age_s < interval_s:
+            return last
+        self._budget_s = min(_CPU_BURST_S, self._budget_s + (now_s - self._budget_time_s) * _CPU_SHARE)
+        self._budget_time_s = now_s
+        is_valid = age_s < 3 * interval_s
+        reserve_s = _CPU_BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
+        if self._budget_s > reserve_s and not self._state.is_failing_over(self._now()):
+            start_s = time.thread_time()
+            dry_run = self._rehearse(cluster_id, primary)
+            summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
+            self._budget_s -= time.thread_time() - start_s
+            self._waiting.pop(cluster_id, None)
+            self._rehearsed[cluster_id] = _Rehearsed(version, now_s, dry_run, summary)
+            return self._rehearsed[cluster_id]
+        if is_valid:
+            return last
+        self._waiting[cluster_id] = None
+        return replace(last, summary=None) if last and last.dry_run.refusal else None
+
+    def _rehearse(self, cluster_id: str, primary: Instance) -> DryRun:
+        try:
+            situation = self._app.node.situation(primary.key, automatic=True)
+            return readiness.rehearse(situation, self._app.side_effects(cluster_id, primary.key))
+        except Exception as error:  # The data of one cluster must not end the verdict on the others.
+            log.exception("recovery.not_rehearsed", extra={"cluster": cluster_id})
+            evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"
+            return DryRun(None, not_ready("rehearsal-failed", evidence, "see the log of recovery"))

@@ -1,0 +1,95 @@
+"""The verdict on health as metrics. A healthy cluster has at most five series, whatever its size."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime
+
+from opentelemetry.metrics import Meter, Observation
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import health_pb2 as pb
+from primacy.recovery.v1.recovery_pb2 import Loss
+
+from services.recovery.core.health.verdict import cause_of, is_explained_by, type_name, verdict_of
+from services.recovery.integrations.reporter import PREFIX
+from services.recovery.node.state import NodeState
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.telemetry import add_gauge
+
+
+def add_health_gauges(
+    meter: Meter,
+    state: NodeState,
+    fleet: Callable[[], pb.FleetHealth],
+    clusters: Callable[[], Iterable[pb.ClusterHealth]],
+) -> None:
+    """Create the gauges, which read the verdict at each scrape."""
+
+    def gauge(name: str, description: str, read: Callable[[], Iterable[Observation]]) -> None:
+        add_gauge(meter, PREFIX + name, description, read)
+
+    def per_cluster(name: str, description: str, value_of: Callable[[pb.ClusterHealth], float | None]) -> None:
+        def read() -> Iterator[Observation]:
+            for cluster in clusters():
+                if (value := value_of(cluster)) is not None:
+                    yield Observation(value, {"cluster": cluster.name})
+
+        gauge(name, description, read)
+
+    def cluster_conditions() -> Iterator[Observation]:
+        for cluster in clusters():
+            for condition in cluster.conditions:
+                if condition.status != Condition.STATUS_TRUE:
+                    yield _observation(condition, cluster=cluster.name)
+
+    def group_verdict() -> list[Observation]:
+        return [Observation(_level(max(map(verdict_of, fleet().conditions), default=pb.VERDICT_UNKNOWN)))]
+
+    def explained(cluster: pb.ClusterHealth) -> int | None:
+        return 1 if cluster.cause and is_explained_by(cause_of(cluster.conditions), fleet().conditions) else None
+
+    scale = "0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical."
+    gauge("verdict", f"The verdict on everything: {scale}", lambda: [Observation(_level(fleet().verdict))])
+    gauge("group_verdict", f"The verdict on the group of nodes: {scale}", group_verdict)
+    gauge("group_condition", f"The conditions of the group: {scale}", lambda: map(_observation, fleet().conditions))
+    gauge("leader", "Whether this node leads.", lambda: [Observation(int(state.leadership.local))])
+    per_cluster("cluster_verdict", f"The verdict on a cluster: {scale}", lambda cluster: _level(cluster.verdict))
+    gauge("cluster_condition", f"The conditions of a cluster that are not true: {scale}", cluster_conditions)
+    per_cluster("cluster_explained", "Present if a condition of the group explains the verdict.", explained)
+    per_cluster("promotable_replicas", "Replicas that the last rehearsal could promote.", _promotable)
+    per_cluster("expected_outage_seconds", "Expected time without writes in a failover.", _outage_s)
+    per_cluster("lossless", "Whether a failover is proven to lose no transaction.", _lossless)
+    gauge("last_failover_age_seconds", "Time since the primary of a cluster was replaced.", lambda: _ages(state))
+
+
+def _level(verdict: pb.Verdict.ValueType) -> int:
+    return verdict - pb.VERDICT_HEALTHY
+
+
+def _observation(condition: Condition, **labels: str) -> Observation:
+    labels |= {"condition": type_name(condition), "reason": condition.reason}
+    return Observation(_level(verdict_of(condition)), labels)
+
+
+def _promotable(cluster: pb.ClusterHealth) -> int | None:
+    return cluster.rehearsal.promotable_replicas if cluster.HasField("rehearsal") else None
+
+
+def _outage_s(cluster: pb.ClusterHealth) -> float | None:
+    rehearsal = cluster.rehearsal
+    return rehearsal.expected_outage.ToTimedelta().total_seconds() if rehearsal.HasField("expected_outage") else None
+
+
+def _lossless(cluster: pb.ClusterHealth) -> int | None:
+    return int(cluster.rehearsal.loss.state == Loss.STATE_PROVEN_NONE) if cluster.HasField("rehearsal") else None
+
+
+def _ages(state: NodeState) -> Iterator[Observation]:
+    last: dict[str, datetime] = {}
+    for record in state.records.values():
+        recovery = record.recovery
+        if recovery.end_time and recovery.state.promoted and recovery.epoch and recovery.successor != recovery.failed:
+            last[recovery.cluster_id] = max(recovery.end_time, last.get(recovery.cluster_id, recovery.end_time))
+    for cluster_id, end_time in last.items():
+        name = state.primaries[cluster_id].alias if cluster_id in state.primaries else ""
+        yield Observation((utc_now() - end_time).total_seconds(), {"cluster": name or cluster_id})

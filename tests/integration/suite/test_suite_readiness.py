@@ -1,0 +1,139 @@
+"""Every node reports what would make a failover fail, before the primary does. Real nodes and servers."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import health_pb2 as pb
+from primacy.recovery.v1 import health_pb2_grpc, recovery_pb2
+
+from services.ctl.nodes import Service
+from services.shared.registry.policy import LossRule
+from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.settings import ServiceSettings
+from tests.support.certificates import Authority
+from tests.support.eventually import eventually
+from tests.support.lab import Fleet, Lab
+from tests.support.receivers import message_receiver
+from tests.support.suite import Suite, SuiteNode
+
+pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]
+
+
+async def expect_readiness(suite: Suite, reason: str) -> pb.ClusterHealth:
+    """Wait until `FailoverReady` has a reason on all running nodes; an empty one means that it is true."""
+
+    async def on_every_node() -> pb.ClusterHealth:
+        clusters = [(await node.health()).clusters[0] for node in suite.running]
+        for cluster in clusters:
+            assert cluster.conditions[-1].reason == reason, cluster.conditions[-1]
+            assert not reason or cluster.verdict != pb.VERDICT_HEALTHY
+        return clusters[0]
+
+    # A change that no probe can see is found by the login of the next minute.
+    return await eventually(on_every_node, within=90, retry_on=(grpc.aio.AioRpcError, IndexError))
+
+
+def group_condition(health: pb.GetHealthResponse, condition_type: int) -> Condition:
+    return next(condition for condition in health.fleet.conditions if condition.type == condition_type)
+
+
+async def follow(node: SuiteNode, total: pb.GetHealthResponse) -> None:
+    """Add up the messages of `WatchHealth`."""
+    clusters: dict[str, pb.ClusterHealth] = {}
+    stub = health_pb2_grpc.HealthServiceStub(node.channel(Service.RECOVERY))
+    async for message in stub.WatchHealth(pb.WatchHealthRequest(), wait_for_ready=True):
+        clusters |= {cluster.cluster_id: cluster for cluster in message.changed}
+        clusters = {key: clusters[key] for key in sorted(clusters) if key not in message.removed_cluster_ids}
+        total.CopyFrom(pb.GetHealthResponse(fleet=message.fleet, clusters=clusters.values()))
+
+
+async def rotate_password(suite: Suite, fleet: Fleet, directory: Path) -> None:
+    user = fleet.credentials.management.user
+    await asyncio.to_thread((directory / f"{user}.password").write_text, "rotated")
+    assert "Access denied" in (await expect_readiness(suite, "login-failed")).conditions[-1].evidence
+    await fleet.primary.execute(f"REVOKE RELOAD ON *.* FROM {user}", f"ALTER USER {user} IDENTIFIED BY 'rotated'")
+    remedy = (await expect_readiness(suite, "privileges-missing")).conditions[-1].remedy
+    await fleet.primary.execute(remedy.split("`", 1)[1].removesuffix("`"))
+    await expect_readiness(suite, "")
+
+
+async def start_replica_with_user(suite: Suite, fleet: Fleet) -> None:
+    _, _, replica = fleet
+    account = fleet.credentials.replication
+    store = "CHANGE REPLICATION SOURCE TO SOURCE_USER = '{}', SOURCE_PASSWORD = '{}'"
+    start = f"START REPLICA USER = '{account.user}' PASSWORD = '{account.password}'"
+    await replica.execute("STOP REPLICA", store.format("", ""), start)
+    assert (await expect_readiness(suite, "no-replication-account")).conditions[-1].instance.port == replica.port
+    await replica.execute("STOP REPLICA", store.format(account.user, account.password), "START REPLICA")
+    await expect_readiness(suite, "")
+
+
+async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    messages, watched = list[dict[str, Any]](), pb.GetHealthResponse()
+    async with message_receiver(messages) as inbox:
+        (tmp_path / "targets").write_text(f"severity=critical json://127.0.0.1:{inbox}\n")
+        settings = {"PRIMACY_RECOVERY_NOTIFY_FILE": str(tmp_path / "targets")}
+        async with Suite(fleet, tmp_path, nodes=2, settings=settings) as suite, asyncio.TaskGroup() as tasks:
+            node = suite.node(1)
+            watch = tasks.create_task(follow(node, watched))
+            cluster = await expect_readiness(suite, "")
+            plan = (await node.recovery.Plan(recovery_pb2.PlanRequest(failed=cluster.primary), timeout=10)).plan
+            assert (cluster.rehearsal.candidate, cluster.rehearsal.loss.state) == (plan.chosen, plan.loss.state)
+
+            await suite.set_policy(loss_rule=LossRule.LOSSLESS)
+            await expect_readiness(suite, "failover-refused")
+            await suite.set_policy(loss_rule=LossRule.AVAILABILITY_FIRST)
+            await rotate_password(suite, fleet, tmp_path)
+            await start_replica_with_user(suite, fleet)
+
+            fleet.primary.kill()
+            await expect_readiness(suite, "anti-flapping")
+            await eventually(lambda: "anti-flapping blocks" in str(messages), within=60, message=suite.logs)
+
+            suite.node(2).kill()
+            await eventually(lambda: "no leader with a quorum" in str(messages), within=60, message=suite.logs)
+            health = await node.health()
+            assert health.fleet.verdict == pb.VERDICT_CRITICAL
+            assert group_condition(health, Condition.TYPE_QUORUM).reason == "no-quorum"
+
+            async def adds_up() -> bool:
+                current = await node.health()
+                current.fleet.staleness.CopyFrom(watched.fleet.staleness)
+                return current == watched
+
+            await eventually(adds_up, within=20)
+            watch.cancel()
+
+
+async def test_certificate_that_expires_tomorrow_is_not_healthy(lab: Lab, tmp_path: Path) -> None:
+    fleet, authority = await lab.deploy("p"), Authority(tmp_path / "certificates")
+    issued = authority.issue("node1", valid_for=timedelta(days=1))
+    files: dict[str, Any] = {
+        "tls_cert_file": issued.cert,
+        "tls_key_file": issued.key,
+        "tls_ca_file": issued.ca,
+        "roles_file": authority.roles_file,
+    }
+    settings = {f"PRIMACY_ALL_{name.upper()}": str(file) for name, file in files.items()}
+    async with (
+        Suite(fleet, tmp_path, nodes=1, settings=settings) as suite,
+        open_channel(suite.node(1).node.endpoint(Service.RECOVERY), ServiceSettings(**files)) as channel,
+    ):
+
+        async def only_the_certificate() -> bool:
+            health = await health_pb2_grpc.HealthServiceStub(channel).GetHealth(pb.GetHealthRequest(), timeout=5)
+            assert {condition.reason for condition in health.fleet.conditions} == {"", "certificate-expires"}
+            assert health.clusters[0].conditions[-1].accepted == "it is a lone server"
+            return health.fleet.verdict == pb.VERDICT_WARNING
+
+        await eventually(
+            only_the_certificate, within=60, retry_on=(grpc.aio.AioRpcError, IndexError), message=suite.logs
+        )
