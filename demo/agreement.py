@@ -36,7 +36,7 @@ def _is_settled(opinion: NodeOpinion, instance_count: int) -> bool:
 def _lacks(opinion: NodeOpinion, instance_count: int) -> str:
     """What a node still lacks, in words; empty when nothing."""
     status, snapshot = opinion.status, opinion.snapshot
-    if not status.healthy:
+    if not status.is_ready:
         failing = ", ".join(f"{service} {state}" for service, state in status.health.items() if state != "serving")
         return f"{status.node} is not healthy ({failing or status.error or 'no leader'})"
     found = len(snapshot.instances) if snapshot else 0

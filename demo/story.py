@@ -21,9 +21,8 @@ from demo.views import NodeOpinion
 from services.ctl.client import Suite, leader_first
 from services.ctl.nodes import NodeAddress
 from services.ctl.text import Line, bad, columns, endpoint_text, good, line, strong
-from services.ctl.views.status import status_lines
+from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
-from services.shared.runtime.clock import utc_now
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, Writer
@@ -90,7 +89,7 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
     async with Suite(nodes, _CALL_TIMEOUT_S) as suite:
         narrator.stage("Waiting for a leader, the topology on every node, and the primary in the directory")
         before = await settled(suite, len(fleet))
-        narrator.show(status_lines([opinion.status for opinion in before], [], utc_now()))
+        narrator.show(nodes_lines([opinion.status for opinion in before]))
         narrator.show(topology_lines(_snapshot(before)))
         narrator.stage(f"An application writes to {fleet.primary.endpoint} continuously")
         with Writer(list(fleet)) as writer:
@@ -112,7 +111,7 @@ async def _write(writer: Writer) -> None:
 async def _kill(narrator: Narrator, suite: Suite, fleet: Fleet, writer: Writer) -> str:
     """Kill the primary, tell what happens, and return the endpoint of its successor."""
     scene = Scene(narrator, fleet.primary.endpoint)
-    async with Suite(await leader_first(suite), _CALL_TIMEOUT_S) as leading:
+    async with Suite(await leader_first(suite) or suite.nodes, _CALL_TIMEOUT_S) as leading:
         watching = [
             asyncio.create_task(scene.follow_findings(leading)),
             asyncio.create_task(scene.follow_directory(leading)),

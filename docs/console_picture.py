@@ -20,14 +20,6 @@ _SETTLED_MS: Final = 800
 """The cards move to their places for half a second."""
 
 
-def _plan(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> recovery_pb2.PlanResponse:
-    plan = recovery_pb2.Plan(failed=failed.endpoint, chosen=chosen.endpoint)
-    plan.loss.state = recovery_pb2.Loss.STATE_PROVEN_NONE
-    plan.loss.proof = "the primary waited for an acknowledgement of each commit, and this replica has them all"
-    plan.estimated_time.FromMilliseconds(180)
-    return recovery_pb2.PlanResponse(plan=plan)
-
-
 def _running(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> consensus_pb2.RecoveryRecord:
     recovery = recovery_pb2.Recovery(
         kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
@@ -54,7 +46,6 @@ async def draw() -> None:
     for replica in shop[4:]:
         replica.channels[0].source.CopyFrom(shop[3].endpoint)
     node = ScriptedNode(shop)
-    node.answers["Plan"] = lambda _: _plan(failed, chosen)
     async with node.behind_gateway() as port, chromium() as browser:
         page = await browser.new_page(viewport={"width": 1200, "height": 680}, device_scale_factor=1.5)
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")

@@ -1,7 +1,8 @@
 """Typed calls to the services of one or more nodes, each with a deadline; finds the members and their leader.
 
-A read uses the first node that responds. A call for the leader follows the redirection in `NOT_LEADER`. A stream
-continues on the next node when its node stops responding. TLS files and tokens come from the environment.
+A read uses the first node that is in contact with the majority (`Suite.current`). A call for the leader follows the
+redirection in `NOT_LEADER`. A stream continues on the next node when its node stops responding or is cut off. TLS files
+and tokens come from the environment.
 """
 
 from __future__ import annotations
@@ -10,7 +11,10 @@ import asyncio
 import itertools
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+import sys
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
@@ -19,7 +23,13 @@ import grpc
 from primacy.analysis.v1 import analysis_pb2_grpc
 from primacy.consensus.v1 import audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2_grpc
-from primacy.recovery.v1 import notification_pb2_grpc, recovery_pb2, recovery_pb2_grpc, topology_pb2_grpc
+from primacy.recovery.v1 import (
+    health_pb2_grpc,
+    notification_pb2_grpc,
+    recovery_pb2,
+    recovery_pb2_grpc,
+    topology_pb2_grpc,
+)
 
 from services.ctl.failure import CtlError, Exit, describe
 from services.ctl.nodes import NodeAddress, Service, union
@@ -82,6 +92,7 @@ class Api(Generic[StubT]):
 DISCOVERY: Final = Api(Service.DISCOVERY, discovery_pb2_grpc.DiscoveryServiceStub)
 ANALYSIS: Final = Api(Service.ANALYSIS, analysis_pb2_grpc.AnalysisServiceStub)
 RECOVERY: Final = Api(Service.RECOVERY, recovery_pb2_grpc.RecoveryServiceStub)
+HEALTH: Final = Api(Service.RECOVERY, health_pb2_grpc.HealthServiceStub)
 TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
 NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
 GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)
@@ -161,6 +172,41 @@ def open_ctl_channel(endpoint: str, settings: CtlSettings | None) -> grpc.aio.Ch
 
 _ELECTION_PAUSE_S: Final = 0.25
 """Pause before the nodes are asked again for a leader: a fraction of an election."""
+_ELECTION_S: Final = 2.0
+"""Longest wait for a leader before a read uses a node without one."""
+_STATUS_S: Final = 5.0
+"""Longest wait for the status of a node, also in commands whose calls may take minutes."""
+_STRAGGLERS_S: Final = 0.3
+"""Longest wait for the other nodes after one has reported a majority."""
+_RECHECK_S: Final = 2.0
+"""How long the choice of nodes is valid."""
+_OUTDATED: Final = frozenset(
+    {
+        consensus_pb2.BLOCKER_NO_QUORUM,
+        consensus_pb2.BLOCKER_STORE_STALLED,
+        consensus_pb2.BLOCKER_STORE_FAILED,
+        consensus_pb2.BLOCKER_QUARANTINED,
+        consensus_pb2.BLOCKER_CATCHING_UP,
+        consensus_pb2.BLOCKER_VERSION,
+        consensus_pb2.BLOCKER_REMOVED,
+    }
+)
+"""Blockers with which a member may lack committed entries."""
+
+
+def _follows_majority(status: consensus_pb2.GetStatusResponse) -> bool:
+    return status.HasField("leader") and status.applied_index > 0 and _OUTDATED.isdisjoint(status.blockers)
+
+
+def _current_nodes(statuses: Mapping[NodeAddress, consensus_pb2.GetStatusResponse]) -> tuple[NodeAddress, ...]:
+    """Return the nodes that follow the newest leader: those that have applied the most first, else in their order."""
+    following = {node: status for node, status in statuses.items() if _follows_majority(status)}
+    if not following:
+        return ()
+    # A deposed leader, or a wiped node that has formed a group of its own, also reports a leader.
+    newest = max(following.values(), key=lambda status: (status.term, status.applied_index))
+    nodes = [node for node, status in following.items() if (status.term, status.leader) == (newest.term, newest.leader)]
+    return tuple(sorted(nodes, key=lambda node: -following[node].applied_index))
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +228,10 @@ class Suite:
         self.timeout_s = timeout_s
         self.settings = settings
         self._channels: dict[str, grpc.aio.Channel] = {}
+        self._current: tuple[NodeAddress, ...] = ()
+        self._current_until = float("-inf")
+        self.may_be_outdated = False
+        """A read was answered by a node that is not in contact with a majority."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -205,16 +255,57 @@ class Suite:
         except grpc.aio.AioRpcError as error:
             raise CallFailed(f"{call.service.label} at {endpoint}", parse_error(error)) from None
 
+    async def current(self) -> tuple[NodeAddress, ...]:
+        """Return the nodes that have the state of the majority, in the order to ask them; empty = none responds.
+
+        A node that is cut off or has lost its store responds like any other, with an old or empty state.
+        """
+        deadline = time.monotonic() + min(self.timeout_s, _ELECTION_S)
+        while time.monotonic() >= self._current_until:
+            statuses = await self._statuses(self.nodes)
+            others = {node for status in statuses.values() for node in members(status)} - set(self.nodes)
+            self._current = _current_nodes(statuses) or _current_nodes(await self._statuses(sorted(others)))
+            if self._current or not statuses or time.monotonic() >= deadline:
+                self._current_until = time.monotonic() + _RECHECK_S
+            else:
+                await asyncio.sleep(_ELECTION_PAUSE_S)
+        return self._current
+
+    async def _statuses(self, nodes: Sequence[NodeAddress]) -> dict[NodeAddress, consensus_pb2.GetStatusResponse]:
+        """Return the status of the nodes that respond, in their order."""
+        calls = [asyncio.create_task(self._answer(GET_STATUS, node)) for node in nodes]
+        pending, deadline = set(calls), time.monotonic() + _STATUS_S
+        try:
+            while pending and (left_s := deadline - time.monotonic()) > 0:
+                done, pending = await asyncio.wait(pending, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+                statuses = filter(None, (call.result().value for call in done))
+                if any(_follows_majority(status) and status.quorum_need > 1 for status in statuses):
+                    deadline = min(deadline, time.monotonic() + _STRAGGLERS_S)
+        finally:
+            for call in pending:
+                call.cancel()
+        results = [call.result() for call in calls if call not in pending]
+        return {result.node: result.value for result in results if result.value is not None}
+
     async def first(self, call: Call[T], nodes: Sequence[NodeAddress] = ()) -> T:
-        """Return the response of the first node that has one to a read-only call, or raise `CtlError`."""
+        """Return the first response to a read-only call from `nodes`, by default the current ones, or raise `CtlError`.
+
+        If no node is current, any may respond, with a warning: old data is of use during an outage.
+        """
         failures: list[CallFailed] = []
-        for node in nodes or self.nodes:
+        chosen = nodes or await self.current()
+        for node in chosen or self.nodes:
             try:
-                return await self.at(node.endpoint(call.service), call)
+                response = await self.at(node.endpoint(call.service), call)
             except CallFailed as failure:
                 if not failure.is_retryable_elsewhere:
                     raise failure.described() from None
                 failures.append(failure)
+            else:
+                if not chosen and not self.may_be_outdated:
+                    self.may_be_outdated = True
+                    _warn_outdated(node)
+                return response
         raise NoNodeResponds(tuple(failures)).described()
 
     async def all(
@@ -237,19 +328,20 @@ class Suite:
 
     async def leader(self, call: Call[T]) -> T:
         """Return the leader's response to an idempotent call, or raise `CtlError`; repeat it during an election."""
+        nodes = await self.current() or self.nodes
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.timeout_s
         while True:
             try:
-                return await self._follow_leader(call)
+                return await self._follow_leader(call, nodes)
             except NoNodeResponds as nobody:
                 if not nobody.electing or loop.time() + _ELECTION_PAUSE_S > deadline:
                     raise nobody.described() from None
             await asyncio.sleep(_ELECTION_PAUSE_S)
 
-    async def _follow_leader(self, call: Call[T]) -> T:
+    async def _follow_leader(self, call: Call[T], nodes: Sequence[NodeAddress]) -> T:
         """Ask each node at most once, continuing with the leader that a refusal names."""
-        queue = [node.endpoint(call.service) for node in self.nodes]
+        queue = [node.endpoint(call.service) for node in nodes]
         failures: dict[str, CallFailed] = {}
         while queue:
             endpoint = queue.pop(0)
@@ -264,31 +356,50 @@ class Suite:
                 queue[:0] = [name for name in (failure.remote.metadata.get("endpoint", ""),) if name]
         raise NoNodeResponds(tuple(failures.values()))
 
-    async def watch(self, stream: StreamCall[T], nodes: Sequence[NodeAddress] = ()) -> AsyncIterator[T]:
-        """Yield the messages of a stream; when its node fails or stops responding, continue with that of the next node.
+    async def watch(self, stream: StreamCall[T]) -> AsyncIterator[T]:
+        """Yield the messages of a stream; when its node fails or is cut off, continue with that of the next node.
 
         The stream of another node starts with a snapshot again, so messages may be repeated.
 
         Raises:
             CtlError: A node refused the call, or the last node has stopped responding.
         """
-        failures: list[CallFailed] = []
-        ring = list(nodes or self.nodes)
-        while len(failures) < len(ring):
-            node = ring[len(failures)]
+        failures: dict[NodeAddress, CallFailed] = {}
+        while True:
+            current = await self.current()
+            node = next((node for node in current or self.nodes if node not in failures), None)
+            if node is None:
+                raise NoNodeResponds(tuple(failures.values())).described()
+            needs_warning = not current
             try:
-                async for message in self._read(node.endpoint(stream.service), stream):
-                    failures = []
-                    ring = [node, *(other for other in ring if other != node)]
-                    yield message
-                return
+                async with aclosing(self._read(node.endpoint(stream.service), stream)) as messages:
+                    async for message in messages:
+                        failures.clear()
+                        if needs_warning:
+                            _warn_outdated(node)
+                            needs_warning = False
+                        yield message
+                        if await self._is_left_behind(node):
+                            break
+                    else:
+                        return
             except CallFailed as failure:
                 if not failure.is_retryable_elsewhere:
                     raise failure.described() from None
-                failures.append(failure)
-        raise NoNodeResponds(tuple(failures)).described()
+                failures[node] = failure
+                self._current_until = float("-inf")
 
-    async def _read(self, endpoint: str, stream: StreamCall[T]) -> AsyncIterator[T]:
+    async def _is_left_behind(self, node: NodeAddress) -> bool:
+        """Return whether a node has lost contact with the majority, and another one has not."""
+        if time.monotonic() < self._current_until:
+            return bool(self._current) and node not in self._current
+        if node in self._current and _current_nodes(await self._statuses((node,))):
+            # Waiting for the other nodes would delay the stream.
+            self._current, self._current_until = (node,), time.monotonic() + _RECHECK_S
+            return False
+        return node not in (await self.current() or (node,))
+
+    async def _read(self, endpoint: str, stream: StreamCall[T]) -> AsyncGenerator[T]:
         where = f"{stream.service.label} at {endpoint}"
         call = stream.open(self.channel(endpoint))
         try:
@@ -307,6 +418,13 @@ class Suite:
             raise CallFailed(where, parse_error(error)) from None
         finally:
             call.cancel()
+
+
+def _warn_outdated(node: NodeAddress) -> None:
+    sys.stderr.write(
+        f"primacy: {node} is not in contact with a majority of the nodes, so its answer may be outdated; "
+        "see `primacy consensus status`\n"
+    )
 
 
 def _interrupted(error: grpc.aio.AioRpcError) -> bool:
@@ -336,7 +454,7 @@ async def known_nodes(suite: Suite) -> tuple[NodeAddress, ...]:
     A member that was specified by another name, such as `localhost`, is returned once, by the name that the group uses.
     """
     try:
-        group = await group_status(suite)
+        group = await suite.first(GET_STATUS, await suite.current() or suite.nodes)
     except CtlError:
         return suite.nodes
     known = members(group)
@@ -357,24 +475,12 @@ async def _addresses(node: NodeAddress) -> set[tuple[str, int]]:
 
 
 async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:
-    """Return the specified nodes, the leader's node first if it is known."""
-    try:
-        group = await group_status(suite)
-    except CtlError:
-        return suite.nodes
-    leader = node_of(group.leader) if group.HasField("leader") else None
-    return union((leader,) if leader else await _leading(suite), suite.nodes)
-
-
-async def _leading(suite: Suite) -> tuple[NodeAddress, ...]:
-    """Return the specified nodes that report to be the leader, newest term first."""
-    answers = await suite.every(GET_STATUS)
-    leaders = [
-        (answer.value.term, answer.node)
-        for answer in answers
-        if answer.value is not None and answer.value.role == consensus_pb2.ROLE_LEADER
-    ]
-    return tuple(node for _, node in sorted(leaders, reverse=True))
+    """Return the current nodes, the leader's node first; empty if there are none."""
+    current = await suite.current()
+    results = await suite.every(GET_STATUS, current) if current else []
+    statuses = {result.node: result.value for result in results if result.value is not None}
+    leading = [node for node, status in statuses.items() if status.role == consensus_pb2.ROLE_LEADER]
+    return union(leading or filter(None, (node_of(status.leader) for status in statuses.values())), current)
 
 
 async def group_status(suite: Suite) -> consensus_pb2.GetStatusResponse:

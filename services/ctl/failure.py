@@ -26,7 +26,8 @@ class Exit(enum.IntEnum):
 
 EXIT_CODES: Final = (
     "Exit codes: 0 done; 1 refused or failed; 2 invalid usage or argument; 3 not found; "
-    "4 no service responded in time; 5 there are problems (findings, status, a recovery with losses); "
+    "4 no service responded in time, or only a node without a quorum; "
+    "5 there are problems (findings, status, a recovery with losses); "
     "70 internal error; 130 interrupted."
 )
 
@@ -68,7 +69,7 @@ _NEXT_STEPS: Final[Mapping[str, str]] = {
 """What to do next, for errors whose message does not already say it."""
 
 _CODE_STEPS: Final[Mapping[grpc.StatusCode, str]] = {
-    grpc.StatusCode.DEADLINE_EXCEEDED: "see `primacy status`, or increase --timeout",
+    grpc.StatusCode.DEADLINE_EXCEEDED: "see `primacy status --full`, or increase --timeout",
     grpc.StatusCode.UNAVAILABLE: "start a node with `primacy up`, or specify others with --nodes or PRIMACY_NODES",
     grpc.StatusCode.UNIMPLEMENTED: "the node runs another version, or another program listens there",
     grpc.StatusCode.INTERNAL: "see the log of that service",

@@ -157,7 +157,7 @@ def _complete(suite: Suite, work: Coroutine[Any, Any, Exit | None]) -> None:
 
     async def connected() -> Exit | None:
         async with suite:
-            return await work
+            return await work or (Exit.UNAVAILABLE if suite.may_be_outdated else None)
 
     try:
         code = asyncio.run(connected())

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import health_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.__main__ import serving
@@ -24,13 +25,13 @@ from services.shared.runtime.grpc_server import server_credentials
 _PROGRESS_S: Final = 1.0
 
 
-def cluster_named(name: str, replicas: int, version: str = "9.7.4") -> list[pb.Instance]:
+def cluster_named(name: str, replicas: int, version: str = "9.7.4", domain: str = "") -> list[pb.Instance]:
     """Return a healthy cluster: its primary `<name>-1:3306`, then its replicas in two data centres."""
     cluster_id = str(uuid5(NAMESPACE_DNS, name))
     found: list[pb.Instance] = []
     for number in range(1, replicas + 2):
         instance = pb.Instance(
-            endpoint=pb.Endpoint(host=f"{name}-{number}", port=3306),
+            endpoint=pb.Endpoint(host=f"{name}-{number}{domain}", port=3306),
             server_uuid=str(uuid5(NAMESPACE_DNS, f"{name}-{number}")),
             cluster_id=cluster_id,
             flavor=pb.FLAVOR_MYSQL,
@@ -53,6 +54,11 @@ def cluster_named(name: str, replicas: int, version: str = "9.7.4") -> list[pb.I
     return found
 
 
+def _monitored(cluster_id: str) -> health_pb2.ClusterHealth:
+    condition = analysis_pb2.Condition(type="TYPE_MONITORED", status="STATUS_TRUE", evidence="all servers are probed")
+    return health_pb2.ClusterHealth(cluster_id=cluster_id, verdict=health_pb2.VERDICT_HEALTHY, conditions=[condition])
+
+
 class ScriptedNode(grpc.GenericRpcHandler):
     """Answers every public method: with what a test has set, or with an empty message.
 
@@ -66,10 +72,12 @@ class ScriptedNode(grpc.GenericRpcHandler):
         self.instances = {each.endpoint.host: each for each in instances}
         self.member = consensus_pb2.Member(member_id=1, name="node1")
         self.answers: dict[str, Callable[[Any], Message]] = {"GetStatus": self._status}
+        self._fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_HEALTHY)
         self._methods = public_methods()
         self._streams: dict[str, list[asyncio.Queue[Message]]] = {}
         self.first: dict[str, Callable[[], Message]] = {
             "WatchTopology": self._snapshot,
+            "WatchHealth": self._health,
             "WatchPrimaries": self._primaries,
             "WatchFindings": lambda: analysis_pb2.WatchFindingsResponse(revision=1),
         }
@@ -89,8 +97,8 @@ class ScriptedNode(grpc.GenericRpcHandler):
         delta = discovery_pb2.TopologyDelta(changed_instances=changed)
         self.send("WatchTopology", discovery_pb2.WatchTopologyResponse(revision=2, delta=delta))
 
-    def find(self, instance: pb.Instance, text: str, **more: Any) -> None:
-        """Let analysis find something critical about an instance."""
+    def find(self, instance: pb.Instance, text: str, remedy: str = "") -> None:
+        """Report a critical finding about an instance, and that its cluster is not writable."""
         finding = analysis_pb2.Finding(
             cluster_id=instance.cluster_id,
             instance=instance.endpoint,
@@ -98,10 +106,16 @@ class ScriptedNode(grpc.GenericRpcHandler):
             severity=analysis_pb2.SEVERITY_CRITICAL,
             orchestrator_code="DeadMaster",
             description=text,
-            **more,
         )
         finding.detect_time.GetCurrentTime()
         self.send("WatchFindings", analysis_pb2.WatchFindingsResponse(revision=2, changed=[finding]))
+        cluster = _monitored(instance.cluster_id)
+        cluster.verdict, cluster.cause = health_pb2.VERDICT_CRITICAL, analysis_pb2.Condition.TYPE_WRITABLE
+        cluster.conditions.add(
+            type=cluster.cause, status="STATUS_FALSE", severity=finding.severity, evidence=text, remedy=remedy
+        )
+        self._fleet = health_pb2.FleetHealth(verdict=cluster.verdict, summary=text)
+        self.send("WatchHealth", health_pb2.WatchHealthResponse(fleet=self._fleet, changed=[cluster]))
 
     def service(self, handler_call_details: Any) -> Any:
         """Return the handler of a method."""
@@ -139,7 +153,12 @@ class ScriptedNode(grpc.GenericRpcHandler):
             return discovery_pb2.WatchTopologyResponse(progress=discovery_pb2.Progress())
         if method.name == "WatchFindings":
             return analysis_pb2.WatchFindingsResponse(progress=True)
+        if method.name == "WatchHealth":
+            return health_pb2.WatchHealthResponse(fleet=self._fleet)
         return method.response()
+
+    def _health(self) -> Message:
+        return health_pb2.WatchHealthResponse(fleet=self._fleet, changed=map(_monitored, self._primaries_by_id()))
 
     def _primaries_by_id(self) -> dict[str, pb.Instance]:
         return {each.cluster_id: each for each in self.instances.values() if not each.read_only}

@@ -178,6 +178,7 @@ class SuiteNode:
         first = await anext(aiter(call))
         call.cancel()
         return {cluster.cluster_id: list(cluster.conditions) for cluster in first.clusters}
+
     async def health(self) -> health_pb2.GetHealthResponse:
         """Return its verdict."""
         stub = health_pb2_grpc.HealthServiceStub(self.channel(Service.RECOVERY))

@@ -123,8 +123,14 @@ class JournalServicer(consensus_pb2_grpc.JournalServiceServicer):
         self, request: pb.WatchRecordsRequest, context: Any
     ) -> AsyncIterator[pb.WatchRecordsResponse]:
         changed_since = partial(self._changed_since, only_closed=request.only_closed)
+        sent: set[str] = set()
         async for revision, changed in watch_changes(self._app.loop, changed_since):
-            yield pb.WatchRecordsResponse(revision=revision, changed=changed)
+            # Only in progress messages, so that the scan does not delay the steps of a recovery.
+            journal = self._app.loop.machine.journal
+            removed = [] if changed else [recovery_id for recovery_id in sent if journal.get(recovery_id) is None]
+            sent.difference_update(removed)
+            sent.update(record.recovery_id for record in changed)
+            yield pb.WatchRecordsResponse(revision=revision, changed=changed, removed_recovery_ids=removed)
 
     def _changed_since(self, log_index: int, *, only_closed: bool) -> Sequence[pb.RecoveryRecord]:
         changed = self._app.loop.machine.journal.changed_since(log_index)

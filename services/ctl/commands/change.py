@@ -45,7 +45,7 @@ DEFAULT_WAIT = "10s"
 
 _EXITS: Final[Mapping[int, Exit]] = {
     recovery_pb2.TopologyChange.STATE_SUCCEEDED: Exit.OK,
-    recovery_pb2.TopologyChange.STATE_RUNNING: Exit.OK,
+    recovery_pb2.TopologyChange.STATE_RUNNING: Exit.UNAVAILABLE,
     recovery_pb2.TopologyChange.STATE_PARTLY: Exit.WRONG,
 }
 

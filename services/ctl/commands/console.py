@@ -23,7 +23,7 @@ _READ_S: Final = 3.0
 
 
 @command()
-def console(
+async def console(
     session: CommandSession,
     browser: Annotated[bool, typer.Option(help="Open a browser; otherwise only print the address.")] = True,
 ) -> None:
@@ -33,7 +33,7 @@ def console(
     PRIMACY_CTL_TOKEN_FILE; without one, it needs a client certificate or asks for a token.
     """
     settings = session.suite.settings
-    endpoint = _first_that_listens(session.suite.nodes, session.suite.timeout_s)
+    endpoint = _first_that_listens(await session.suite.current() or session.suite.nodes, session.suite.timeout_s)
     url = f"{'https' if settings is not None and settings.tls_enabled else 'http'}://{endpoint}/"
     session.show(lambda: [line("console: ", strong(url))], {"url": url})
     if browser:

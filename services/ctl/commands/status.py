@@ -6,43 +6,31 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final
 
 import grpc
 import typer
 from grpc_health.v1 import health_pb2, health_pb2_grpc
-from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import policy_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2 as pb
 
-from services.ctl.arguments import parse_seconds
+from services.ctl.arguments import OnlyClusterArgument, parse_seconds
 from services.ctl.client import (
     DISCOVERY,
     GET_STATUS,
-    RECOVERY,
-    REGISTRY,
+    HEALTH,
     Suite,
-    blocked_findings,
     known_nodes,
-    leader_first,
     load_ctl_settings,
     open_ctl_channel,
 )
-from services.ctl.commands.findings import list_findings
 from services.ctl.failure import CtlError, Exit
 from services.ctl.health_check import EXIT_CODES, NOT_SERVING, SERVING, UNKNOWN, UNREACHABLE, http_health
 from services.ctl.nodes import NodeAddress, Service
-from services.ctl.output import OutputFormat, json_line
+from services.ctl.output import OutputFormat, all_pages, json_line
 from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
-from services.ctl.text import Line
-from services.ctl.views.status import (
-    FleetStatus,
-    NodeStatus,
-    differing_states,
-    fleet_lines,
-    refused_lines,
-    status_lines,
-)
+from services.ctl.text import enum_code
+from services.ctl.views.status import NodeStatus, health_lines, ignored_endpoints, nodes_lines, verdict_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.values import parse_host_port
 
@@ -74,98 +62,59 @@ async def check_gateway(endpoint: str, timeout_s: float, settings: CtlSettings |
     return await asyncio.to_thread(http_health, endpoint, timeout_s, secure if with_tls else None)
 
 
-T = TypeVar("T")
 _GET_PROBES: Final = DISCOVERY.call(lambda stub: stub.GetDiscoveryStatus, discovery_pb2.GetDiscoveryStatusRequest())
 
 
-@command(timeout="2s")
+@command()
 async def status(
     session: CommandSession,
+    cluster: OnlyClusterArgument = "",
     full: Annotated[
-        bool,
-        typer.Option("--full", help="Also show each node, blocked recoveries, and ignored endpoints."),
+        bool, typer.Option("--full", help="Show every cluster and condition, each node, and ignored endpoints.")
     ] = False,
 ) -> Exit:
-    """Show the overall health: servers, findings, the group of nodes, automatic recovery.
+    """Show whether clusters and nodes are healthy, with the evidence, and what a failover would do now.
 
-    Exit code 0 if everything is healthy; 5 if there is a finding that `primacy findings` counts, an unhealthy node, or
-    if automatic recovery is disabled or paused; 4 if no node responds, or the data about the servers is old. With
-    --full, and if nodes are unhealthy, one line per node: role, term, lease, voters in contact/needed, log
-    committed/applied, health.
+    Exit code 0 only if the verdict is healthy; 4 if no node returns a verdict; otherwise 5. With --full, one line per
+    node: role, term, lease, voters in contact, log committed/applied, services.
     """
-    asked = await known_nodes(session.suite)
-    nodes, fleet_facts, blocked = await asyncio.gather(
-        asyncio.gather(*(node_status(session.suite, node) for node in asked)),
-        _facts(session.suite),
-        blocked_findings(session.suite),
-    )
-    if all(node.group is None and SERVING not in node.health.values() for node in nodes):
-        raise CtlError(f"no node responds: {nodes[0].error}", Exit.UNAVAILABLE)
-    fleet = FleetStatus(nodes, **fleet_facts)
-    session.show(lambda: _lines(fleet, blocked, full=full), _value(fleet, blocked))
-    return _exit(fleet, blocked)
-
-
-def _exit(fleet: FleetStatus, blocked: list[recovery_pb2.BlockedFinding] | None) -> Exit:
-    held_back = fleet.is_held_back or fleet.has_old_readings
-    if fleet.alarms or not fleet.is_healthy or held_back or differing_states(fleet.nodes) or blocked or blocked is None:
-        return Exit.WRONG
-    return Exit.OK if fleet.is_known else Exit.UNAVAILABLE
-
-
-def _lines(fleet: FleetStatus, blocked: list[recovery_pb2.BlockedFinding] | None, *, full: bool) -> list[Line]:
-    """Return the five lines; then those about nodes and blocked findings, if requested or if there are problems."""
-    details = full or not fleet.is_healthy or differing_states(fleet.nodes)
-    nodes = status_lines(fleet.nodes if details else (), blocked, utc_now(), full=full)
-    return [*fleet_lines(fleet), *nodes, *(refused_lines(fleet.refused) if full else ())]
-
-
-def _value(fleet: FleetStatus, blocked: list[recovery_pb2.BlockedFinding] | None) -> dict[str, object]:
-    return {
-        "all_right": _exit(fleet, blocked) is Exit.OK,
-        "findings": list(fleet.findings or ()),
-        "findings_known": fleet.is_known,
-        "clusters": list(fleet.clusters or ()),
-        "not_followed": list(fleet.refused),
-        "automation": fleet.standing or policy_pb2.GetPolicyResponse(),
-        "nodes": [_json(node) for node in fleet.nodes],
-        "blocked": blocked or [],
-        "blocked_known": blocked is not None,
-    }
-
-
-async def _facts(suite: Suite) -> dict[str, Any]:
-    """Query all services concurrently for the state of the fleet; keys are fields of `FleetStatus`."""
-    policy = RECOVERY.call(lambda stub: stub.GetPolicy, policy_pb2.GetPolicyRequest())
-    clusters = suite.all(DISCOVERY, lambda stub: stub.ListClusters, discovery_pb2.ListClustersRequest())
-    policies = suite.all(REGISTRY, lambda stub: stub.ListPolicies, registry_pb2.ListPoliciesRequest())
-    leading = await leader_first(suite)
-    standing = suite.first(policy, leading)
-    findings, known, held, narrow = await asyncio.gather(
-        _or_none(list_findings(suite)), _or_none(clusters), _or_none(standing), _or_none(policies)
-    )
-    stale = findings is None or not findings.HasField("staleness")
-    return {
-        "findings": None if findings is None else findings.findings,
-        "lost": () if findings is None else findings.lost_data_centers,
-        "staleness": None if stale or findings is None else findings.staleness.ToTimedelta(),
-        "clusters": None if known is None else known.clusters,
-        "standing": held,
-        "policies": None if narrow is None else narrow.policies,
-    }
-
-
-async def _or_none(answer: Awaitable[T]) -> T | None:
-    """Return the value of a response; None if no service responded."""
+    suite, failure = session.suite, Exit.WRONG
     try:
-        return await answer
-    except CtlError:
-        return None
+        response = await _get_health(suite, cluster)
+    except CtlError as error:
+        if error.exit_code is not Exit.UNAVAILABLE:
+            raise
+        response = pb.GetHealthResponse(fleet=pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN, summary=str(error)))
+        failure = Exit.UNAVAILABLE
+    verdict, summary = verdict_of(response, of_cluster=bool(cluster))
+    value = {
+        "verdict": f"VERDICT_{enum_code(pb.Verdict, verdict)}",
+        "summary": summary,
+        "fleet": response.fleet,
+        "clusters": list(response.clusters),
+    }
+    lines = health_lines(response, utc_now(), of_cluster=bool(cluster), full=full)
+    if full:
+        nodes = await asyncio.gather(*(node_status(suite, node) for node in await known_nodes(suite)))
+        value |= {"nodes": [_json(node) for node in nodes], "ignored": ignored_endpoints(nodes)}
+        lines += nodes_lines(nodes)
+    session.show(lambda: lines, value)
+    return Exit.OK if verdict == pb.VERDICT_HEALTHY else failure
+
+
+async def _get_health(suite: Suite, cluster: str) -> pb.GetHealthResponse:
+    async def get_page(request: pb.GetHealthRequest) -> pb.GetHealthResponse:
+        page = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+        if request.page_token:
+            page.ClearField("fleet")  # Merging it would repeat the conditions of the group.
+        return page
+
+    return await all_pages(get_page, pb.GetHealthRequest(cluster=cluster))
 
 
 def _json(status: NodeStatus) -> dict[str, object]:
     group = {"group": status.group} if status.group is not None else {}
-    return {"node": status.node, "healthy": status.healthy, "error": status.error, "health": status.health, **group}
+    return {"node": status.node, "error": status.error, "health": status.health, **group}
 
 
 async def node_status(suite: Suite, node: NodeAddress) -> NodeStatus:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import copy
+from typing import Annotated, Any, TypeVar
 
 import typer
 from primacy.recovery.v1 import recovery_pb2 as pb
+from primacy.recovery.v1 import recovery_pb2_grpc
 
 from services.ctl.arguments import (
     CatchUpOption,
@@ -21,13 +23,16 @@ from services.ctl.arguments import (
     parse_request_id,
     parse_seconds,
 )
-from services.ctl.client import RECOVERY, expected_epoch
+from services.ctl.client import RECOVERY, Method, expected_epoch
 from services.ctl.commands.recoveries import show_started
 from services.ctl.failure import Exit
+from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, requester
-from services.ctl.text import line
+from services.ctl.text import endpoint_text, line, strong
 from services.ctl.views.plan import plan_lines
 from services.shared.topology.key import InstanceKey
+
+_RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
 
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 ExpectTargetOption = Annotated[
@@ -79,6 +84,8 @@ async def switchover(
         expected_target=parse_endpoint(expect_target) if expect_target else None,
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
+    if not (plan or expect_target or request_id):
+        await _announce_target(session, lambda stub: stub.StartSwitchover, request)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartSwitchover, request))
     return await _show(session, answer, request.expected_epoch, wait_s)
 
@@ -122,8 +129,30 @@ async def failover(
         expected_target=parse_endpoint(expect_target) if expect_target else None,
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
+    if not (plan or expect_target or request_id):
+        await _announce_target(session, lambda stub: stub.StartFailover, request)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartFailover, request))
     return await _show(session, answer, request.expected_epoch, wait_s)
+
+
+async def _announce_target(
+    session: CommandSession,
+    method: Method[recovery_pb2_grpc.RecoveryServiceAsyncStub, _RequestT, Any],
+    request: _RequestT,
+) -> None:
+    """Show the replica that a request would promote, and make it the expected target of the request.
+
+    Not for a request that may be a repetition: its plan would be that of a second promotion.
+    """
+    dry_run = copy.deepcopy(request)
+    dry_run.validate_only = True
+    plan = (await session.suite.leader(RECOVERY.call(method, dry_run))).plan
+    if plan.refusal or not plan.HasField("chosen"):
+        return  # The request itself is refused with the reasons, and recorded as an attempt.
+    request.expected_target.CopyFrom(plan.chosen)
+    if session.output is OutputFormat.TEXT:
+        old = f"{endpoint_text(plan.failed)} (epoch {request.expected_epoch})"
+        session.renderer.print([line(f"replacing {old} with ", strong(endpoint_text(plan.chosen)))])
 
 
 async def _show(

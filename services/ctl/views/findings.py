@@ -45,16 +45,6 @@ def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: d
     return [content for entry in blocked for content in _blocked(entry, now)]
 
 
-def counted_blockers(blocked: Sequence[recovery_pb2.BlockedFinding]) -> list[Line]:
-    """Return how many findings are not acted on, by reason, with one example of each."""
-    by_reason: defaultdict[int, list[recovery_pb2.BlockedFinding]] = defaultdict(list)
-    for entry in blocked:
-        by_reason[entry.blocker].append(entry)
-    ordered = sorted(by_reason.values(), key=len, reverse=True)
-    rows = [(str(len(entries)), blocker_name(entries[0]), entries[0].reason) for entries in ordered]
-    return [line(f"{len(blocked)} findings are not acted on; see `primacy blockers`:"), *indent(columns(rows))]
-
-
 def _blocked(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
     since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
     label = f" blocked{since}: "

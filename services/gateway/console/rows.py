@@ -11,10 +11,11 @@ from functools import cache
 from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
+from google.protobuf.json_format import MessageToDict
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.recovery.v1 import change_pb2, recovery_pb2
+from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 Row = dict[str, Any]
@@ -69,7 +70,6 @@ def instance_row(instance: topology_pb2.Instance) -> Row:
         rule=_word(topology_pb2.PromotionRule, instance.promotion_rule, "PROMOTION_RULE_")
         if instance.promotion_rule not in (0, topology_pb2.PROMOTION_RULE_NEUTRAL)
         else None,
-        problems=[_word(topology_pb2.Problem, problem, "PROBLEM_") for problem in instance.problems],
         coPrimary=instance.co_primary or None,
         groupRole=_word(topology_pb2.GroupMemberRole, instance.group.role, "GROUP_MEMBER_ROLE_")
         if instance.HasField("group")
@@ -107,7 +107,6 @@ def _semi_sync(state: topology_pb2.SemiSync) -> Row:
 
 
 def cluster_row(cluster: topology_pb2.Cluster) -> Row:
-    """Return a cluster; its state follows from its servers and findings."""
     return _compact(
         alias=cluster.alias,
         domain=cluster.domain,
@@ -174,11 +173,35 @@ def recovery_row(record: consensus_pb2.RecoveryRecord) -> Row:
     )
 
 
-def protection_row(known: recovery_pb2.ClusterProtection) -> Row:
+def verdict_row(fleet: health_pb2.FleetHealth) -> Row:
     return _compact(
-        candidates=known.promotable_replicas,
-        loss=known.expected_loss if known.HasField("expected_loss") else None,
-        gate=known.held_back,
+        state=_word(health_pb2.Verdict, fleet.verdict, "VERDICT_"),
+        summary=fleet.summary,
+        conditions=[_condition(condition) for condition in fleet.conditions],
+    )
+
+
+def health_row(cluster: health_pb2.ClusterHealth) -> Row:
+    return _compact(
+        state=_word(health_pb2.Verdict, cluster.verdict, "VERDICT_"),
+        name=cluster.name,
+        cause=_word(analysis_pb2.Condition.Type, cluster.cause, "TYPE_") if cluster.cause else None,
+        conditions=[_condition(condition) for condition in cluster.conditions],
+        rehearsal=MessageToDict(cluster.rehearsal) or None,
+    )
+
+
+def _condition(condition: analysis_pb2.Condition) -> Row:
+    return _compact(
+        type=_word(analysis_pb2.Condition.Type, condition.type, "TYPE_"),
+        status=_word(analysis_pb2.Condition.Status, condition.status, "STATUS_"),
+        severity=_word(analysis_pb2.Severity, condition.severity, "SEVERITY_") if condition.severity else None,
+        reason=condition.reason,
+        evidence=condition.evidence,
+        remedy=condition.remedy,
+        since=_milliseconds(condition.transition_time),
+        accepted=condition.accepted,
+        pending=condition.pending or None,
     )
 
 

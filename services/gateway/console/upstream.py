@@ -13,7 +13,7 @@ import grpc
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recovery_pb2_grpc
 
 from services.gateway.console import rows
 from services.gateway.console.board import Board
@@ -30,8 +30,6 @@ _LINGER_S: Final = 30.0
 """The streams stay open for this time after the last page was closed, because it may be reloading."""
 _AGAIN_S: Final = 1.0
 _POLL_S: Final = 1.0
-_PROTECTION_S: Final = 10.0
-"""Recovery plans each cluster once a minute."""
 _CALL_S: Final = 2.0
 _LEAST_INTERVAL_S: Final = 0.1
 """Changes are sent at most ten times a second."""
@@ -52,6 +50,7 @@ class BoardFeed:
         self._recovery: recovery_pb2_grpc.RecoveryServiceAsyncStub = recovery_pb2_grpc.RecoveryServiceStub(
             channels["recovery"]
         )
+        self._health: health_pb2_grpc.HealthServiceAsyncStub = health_pb2_grpc.HealthServiceStub(channels["recovery"])
         consensus = channels["consensus"]
         self._group: consensus_pb2_grpc.GroupServiceAsyncStub = consensus_pb2_grpc.GroupServiceStub(consensus)
         self._registry: consensus_pb2_grpc.RegistryServiceAsyncStub = consensus_pb2_grpc.RegistryServiceStub(consensus)
@@ -82,6 +81,7 @@ class BoardFeed:
         self._tasks = []
 
     def _start(self) -> list[asyncio.Task[None]]:
+        self._withdraw_verdict("waiting for the recovery service of this node")
         return [
             asyncio.create_task(work)
             for work in (
@@ -92,7 +92,7 @@ class BoardFeed:
                 self._repeat("consensus", self._follow_recoveries),
                 self._repeat("consensus", self._poll_group),
                 self._repeat("recovery", self._poll_blockers),
-                self._repeat("recovery", self._poll_protection),
+                self._repeat("recovery", self._follow_health),
             )
         ]
 
@@ -183,6 +183,8 @@ class BoardFeed:
         async for message in follow(call, "consensus", _SILENCE):
             for record in message.changed:
                 self.board.put(f"recovery/{record.recovery_id}", rows.recovery_row(record))
+            for recovery_id in message.removed_recovery_ids:
+                self.board.put(f"recovery/{recovery_id}", None)
 
     async def _poll_group(self) -> None:
         while True:
@@ -201,10 +203,18 @@ class BoardFeed:
             self.board.replace("blocker", {endpoint_text(entry.instance): rows.blocker_row(entry) for entry in blocked})
             await asyncio.sleep(_POLL_S)
 
-    async def _poll_protection(self) -> None:
-        while True:
-            answer = await self._recovery.ListProtection(recovery_pb2.ListProtectionRequest(), timeout=_CALL_S)
-            self.board.replace(
-                "protection", {cluster.cluster_id: rows.protection_row(cluster) for cluster in answer.clusters}
-            )
-            await asyncio.sleep(_PROTECTION_S)
+    async def _follow_health(self) -> None:
+        call = self._health.WatchHealth(health_pb2.WatchHealthRequest())
+        try:
+            async for message in follow(call, "recovery", _SILENCE):
+                self.board.put("verdict", rows.verdict_row(message.fleet))
+                for cluster in message.changed:
+                    self.board.put(f"health/{cluster.cluster_id}", rows.health_row(cluster))
+                for cluster_id in message.removed_cluster_ids:
+                    self.board.put(f"health/{cluster_id}", None)
+        finally:
+            self._withdraw_verdict("the recovery service of this node does not respond")
+
+    def _withdraw_verdict(self, reason: str) -> None:
+        self.board.put("verdict", {"state": "unknown", "summary": reason})
+        self.board.replace("health", {})

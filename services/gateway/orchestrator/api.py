@@ -88,7 +88,7 @@ class OrchestratorApi:
         except ConnectError as error:
             return _envelope("ERROR", error.message, None)
         if isinstance(result, Envelope):
-            return _envelope("OK", result.message, result.details)
+            return _envelope("OK" if result.ok else "ERROR", result.message, result.details)
         return Response.of_json(result)
 
     def _check(self, name: str, parts: list[str]) -> Response | None:
@@ -102,9 +102,6 @@ class OrchestratorApi:
                 return Response.of_json(self._directory.leader or "no leader", 200 if self._directory.leader else 404)
             case "lb-check" | "_ping":
                 return Response.of_json("OK")
-            case "health":
-                problem = self._directory.problem
-                return _envelope("ERROR" if problem else "OK", problem or "Application node is healthy", None)
         return None
 
 

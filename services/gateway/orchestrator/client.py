@@ -16,6 +16,7 @@ from services.gateway.rpc import Calls, Method, error_json
 DISCOVERY: Final = "discovery.v1.DiscoveryService"
 ANALYSIS: Final = "analysis.v1.AnalysisService"
 RECOVERY: Final = "recovery.v1.RecoveryService"
+HEALTH: Final = "recovery.v1.HealthService"
 TOPOLOGY: Final = "recovery.v1.TopologyService"
 GROUP: Final = "consensus.v1.GroupService"
 REGISTRY: Final = "consensus.v1.RegistryService"

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from connectrpc.errors import ConnectError
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2
-from primacy.recovery.v1 import change_pb2, recovery_pb2
+from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator import values
@@ -16,6 +19,7 @@ from services.gateway.orchestrator.client import (
     AUDIT,
     DISCOVERY,
     GROUP,
+    HEALTH,
     RECOVERY,
     REGISTRY,
     TOPOLOGY,
@@ -28,6 +32,7 @@ from services.gateway.orchestrator.client import (
 _MOST_OSC: Final = 4
 _RECENT: Final = 200
 _PAGE: Final = 20
+_HEALTH_S: Final = 3.0
 T = TypeVar("T")
 
 
@@ -37,6 +42,7 @@ class Envelope:
 
     details: Any = None
     message: str = ""
+    ok: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,18 +382,41 @@ async def _raft_peers(asked: Asked) -> Any:
     return [member.raft_endpoint for member in (await group(asked)).members]
 
 
+async def _health(asked: Asked) -> tuple[health_pb2.FleetHealth, consensus_pb2.GetStatusResponse]:
+    """Return the verdict of this node and the status of its member; the verdict is unknown if there is no response."""
+    fleet, status = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_UNKNOWN), consensus_pb2.GetStatusResponse()
+    try:
+        async with asyncio.timeout(_HEALTH_S):
+            fleet = (await asked.client.call(HEALTH, "GetHealth", page_size=1)).fleet
+            status = await group(asked)
+    except (ConnectError, TimeoutError) as error:
+        fleet.summary = fleet.summary or f"the recovery service returns no verdict: {str(error) or 'timeout'}"
+    return fleet, status
+
+
+def _has_quorum(fleet: health_pb2.FleetHealth, status: consensus_pb2.GetStatusResponse) -> bool:
+    proven = {condition.type for condition in fleet.conditions if condition.status == Condition.STATUS_TRUE}
+    return Condition.TYPE_QUORUM in proven and status.HasField("leader")
+
+
 async def _raft_health(asked: Asked) -> Any:
-    status = await group(asked)
-    if not status.HasField("leader"):
-        raise BadRequest("there is no leader")
+    if not _has_quorum(*await _health(asked)):
+        raise BadRequest("this node has no quorum, or its services do not respond; see /api/status")
     return "healthy"
 
 
 async def _status(asked: Asked) -> Any:
-    status = await group(asked)
+    """Return the verdict, as an error only if this node cannot be used.
+
+    Load balancers choose nodes by the HTTP status. A failed cluster must not take all of them out of service.
+    """
+    fleet, status = await _health(asked)
     leads = status.role == consensus_pb2.ROLE_LEADER
+    verdict = health_pb2.Verdict.Name(fleet.verdict).removeprefix("VERDICT_").lower()
     details = {
-        "Healthy": status.HasField("leader"),
+        "Verdict": verdict,
+        "Summary": fleet.summary,
+        "Healthy": fleet.verdict == health_pb2.VERDICT_HEALTHY,
         "Hostname": status.member.name,
         "IsActiveNode": leads,
         "ActiveNode": {"Hostname": status.leader.name},
@@ -396,7 +425,7 @@ async def _status(asked: Asked) -> Any:
         "IsRaftLeader": leads,
         "RaftLeaderURI": status.leader.api_endpoint,
     }
-    return Envelope(details, "Application node is healthy")
+    return Envelope(details, f"{verdict}: {fleet.summary}", ok=_has_quorum(fleet, status))
 
 
 READS: Final[Mapping[str, Handler]] = {
@@ -444,5 +473,6 @@ READS: Final[Mapping[str, Handler]] = {
     "raft-health": _raft_health,
     "raft-status": _status,
     "status": _status,
+    "health": _status,
 }
 """By the name of the route, in which `replica` stands for `slave`."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -16,9 +17,20 @@ from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import registry_pb2
 from primacy.topology.v1 import topology_pb2
 
+from services.consensus.core.state.journal import MAX_CLOSED
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.status import RemoteError, parse_error
-from tests.support.consensus_group import LEASE, Group, MemberProcess, acquire, health, new_id, read, register
+from tests.support.consensus_group import (
+    LEASE,
+    Group,
+    MemberProcess,
+    acquire,
+    consensus_group,
+    health,
+    new_id,
+    read,
+    register,
+)
 from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -576,3 +588,24 @@ async def test_unknown_recovery_is_told_as_such(group: Group) -> None:
             leader.journal.RecordStep(step(new_id(), token, 1, pb.StepRecord.PHASE_INTENT), timeout=5)
         )
         assert unknown.reason == "RECOVERY_UNKNOWN"
+
+
+async def test_stream_of_records_reports_those_that_the_journal_has_dropped(tmp_path: Path) -> None:
+    async with consensus_group(tmp_path, 1) as group:
+        group.members[0].start()
+        async with held_lease(group) as (leader, token):
+
+            async def add_closed() -> str:
+                recovery_id = (await register(leader, token)).recovery_id
+                closing = pb.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
+                await leader.journal.CloseRecovery(closing, timeout=10)
+                return recovery_id
+
+            oldest = await add_closed()
+            stream = leader.journal.WatchRecords(pb.WatchRecordsRequest(only_closed=True), timeout=100)
+            await read(stream)
+            for _ in range(MAX_CLOSED // 20 + 1):
+                await asyncio.gather(*(add_closed() for _ in range(20)))
+            while oldest not in (await read(stream)).removed_recovery_ids:
+                pass
+            stream.cancel()

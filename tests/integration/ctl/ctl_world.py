@@ -12,7 +12,15 @@ from typing import Any
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.recovery.v1 import policy_pb2, recovery_pb2, recovery_pb2_grpc, topology_pb2, topology_pb2_grpc
+from primacy.recovery.v1 import (
+    health_pb2,
+    health_pb2_grpc,
+    policy_pb2,
+    recovery_pb2,
+    recovery_pb2_grpc,
+    topology_pb2,
+    topology_pb2_grpc,
+)
 
 from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.errors import DomainError
@@ -20,6 +28,8 @@ from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 
 SILENCE = object()
+FOLLOWER = consensus_pb2.GetStatusResponse(term=2, leader=consensus_pb2.Member(name="node9"), applied_index=9)
+"""The default status of a node."""
 
 
 @dataclass
@@ -28,7 +38,7 @@ class FakeNode:
 
     Attributes:
         answers: By name of the RPC: a message, an error to raise, or for a stream a list of messages.
-        asked: Every request, with the name of its RPC, in order.
+        asked: Every request except `GetStatus`, with the name of its RPC, in order.
         down: Services that do not run.
     """
 
@@ -141,6 +151,9 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
         async def StartRecovery(self, request: Any, _: Any) -> recovery_pb2.StartRecoveryResponse:
             return node.answer("StartRecovery", request)  # type: ignore[no-any-return]
 
+        async def StartRejoin(self, request: Any, _: Any) -> recovery_pb2.StartRejoinResponse:
+            return node.answer("StartRejoin", request)  # type: ignore[no-any-return]
+
         async def StartFailover(self, request: Any, _: Any) -> recovery_pb2.StartFailoverResponse:
             return node.answer("StartFailover", request)  # type: ignore[no-any-return]
 
@@ -169,6 +182,11 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
             async for message in node.stream("WatchRecovery", request):
                 yield message
 
+    class Health(health_pb2_grpc.HealthServiceServicer):
+        async def GetHealth(self, request: Any, _: Any) -> health_pb2.GetHealthResponse:
+            return node.answer(f"GetHealth{request.page_token}", request)  # type: ignore[no-any-return]
+
+    health_pb2_grpc.add_HealthServiceServicer_to_server(Health(), server.grpc)  # type: ignore[abstract]
     recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(Servicer(), server.grpc)  # type: ignore[abstract]
     topology_pb2_grpc.add_TopologyServiceServicer_to_server(_changes(node), server.grpc)
 
@@ -189,7 +207,7 @@ def _changes(node: FakeNode) -> Any:
 def _consensus(node: FakeNode, server: GrpcServer) -> None:
     class Group(consensus_pb2_grpc.GroupServiceServicer):
         async def GetStatus(self, request: Any, _: Any) -> consensus_pb2.GetStatusResponse:
-            return node.answer("GetStatus", request)  # type: ignore[no-any-return]
+            return node.answers.get("GetStatus", FOLLOWER)  # type: ignore[no-any-return]
 
     class Registry(consensus_pb2_grpc.RegistryServiceServicer):
         async def ListPrimaries(self, request: Any, _: Any) -> consensus_pb2.ListPrimariesResponse:

@@ -13,7 +13,7 @@ from services.ctl.client import REGISTRY, Call, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, NoLeader, NotLeader
-from tests.integration.ctl.ctl_world import SILENCE, FakeNode, running
+from tests.integration.ctl.ctl_world import FOLLOWER, SILENCE, FakeNode, running
 from tests.support.suite import free_base_port
 
 LIST = REGISTRY.call(lambda stub: stub.ListPrimaries, consensus_pb2.ListPrimariesRequest())
@@ -58,6 +58,33 @@ async def test_read_stops_at_the_first_answer() -> None:
 
     assert answer.primaries[0].alias == "a"
     assert second.asked == []
+
+
+def status_with(**fields: Any) -> consensus_pb2.GetStatusResponse:
+    return consensus_pb2.GetStatusResponse(**{"term": 2, "leader": FOLLOWER.leader, "applied_index": 9, **fields})
+
+
+@pytest.mark.parametrize(
+    "status",
+    [
+        pytest.param(status_with(leader=None), id="cut-off"),
+        pytest.param(status_with(applied_index=0), id="wiped"),
+        pytest.param(status_with(applied_index=3), id="behind"),
+        pytest.param(status_with(blockers=[consensus_pb2.BLOCKER_QUARANTINED]), id="quarantined"),
+        pytest.param(status_with(term=1, leader={"name": "node1"}), id="deposed-leader"),
+        pytest.param(status_with(applied_index=2, leader={"name": "node1"}), id="group-of-its-own"),
+    ],
+)
+async def test_node_without_the_state_of_the_majority_is_not_asked(status: consensus_pb2.GetStatusResponse) -> None:
+    async with AsyncExitStack() as stack:
+        answers = {"ListPrimaries": listed("b"), "WatchPrimaries": [entry("b")]}
+        first, second = await fakes(stack, {"GetStatus": status}, answers)
+        suite = await suite_of(stack, first.node, second.node)
+
+        assert await suite.first(LIST) == await suite.leader(LIST) == listed("b")
+        assert await watched(suite) == ["b"]
+
+    assert (first.asked, suite.may_be_outdated) == ([], False)
 
 
 async def test_refusal_is_not_asked_for_a_second_time() -> None:

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import policy_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import NodeAddress, Service
@@ -51,11 +51,17 @@ def group(me: NodeAddress, *nodes: NodeAddress) -> consensus_pb2.GetStatusRespon
         member=members[nodes.index(me)],
         role=consensus_pb2.ROLE_LEADER if me == nodes[0] else consensus_pb2.ROLE_FOLLOWER,
         term=1,
+        applied_index=1,
         leader=members[0],
         peers=[consensus_pb2.PeerStatus(member=peer) for peer in members],
         quorum_have=2,
         quorum_need=2,
     )
+
+
+def health(verdict: health_pb2.Verdict.ValueType, **fields: Any) -> health_pb2.GetHealthResponse:
+    quorum = analysis_pb2.Condition(type="TYPE_QUORUM", status="STATUS_TRUE")
+    return health_pb2.GetHealthResponse(fleet=health_pb2.FleetHealth(verdict=verdict, conditions=[quorum]), **fields)
 
 
 @asynccontextmanager
@@ -68,7 +74,7 @@ async def one_node(**answers: Any) -> AsyncIterator[FakeNode]:
         "ListFindings": analysis_pb2.ListFindingsResponse(staleness=Duration()),
         "ListClusters": discovery_pb2.ListClustersResponse(),
         "GetPolicy": policy_pb2.GetPolicyResponse(recoveries_on=True),
-        "ListPolicies": registry_pb2.ListPoliciesResponse(),
+        "GetHealth": health(health_pb2.VERDICT_HEALTHY),
     }
     async with running(FakeNode(node, {**defaults, **answers})) as fake:
         yield fake
@@ -376,65 +382,72 @@ async def test_watch_of_primaries_passes_over_an_older_epoch() -> None:
     assert [json.loads(line)["endpoint"]["host"] for line in done.out.splitlines()] == ["a", "b"]
 
 
-async def test_status_of_a_healthy_node_exits_with_0() -> None:
-    async with one_node() as node:
+@pytest.mark.parametrize(
+    ("answer", "word", "code"),
+    [
+        (health(health_pb2.VERDICT_HEALTHY), "healthy", 0),
+        (health(health_pb2.VERDICT_PENDING), "PENDING", 5),
+        (health(health_pb2.VERDICT_UNKNOWN), "UNKNOWN", 5),
+        (health(health_pb2.VERDICT_CRITICAL), "CRITICAL", 5),
+        (NoLeader(), "UNKNOWN", 4),
+    ],
+)
+async def test_status_exits_with_0_only_for_a_healthy_verdict(answer: Any, word: str, code: int) -> None:
+    async with one_node(GetHealth=answer) as node:
         done = await ask(node, "status")
+    assert (done.out.partition(":")[0], done.code) == (word, code)
 
-    assert done.code == 0
-    assert done.out.startswith("healthy\n")
-    assert "leads" in done.out
-    assert "all serving" in done.out
+
+async def test_status_has_the_clusters_of_all_pages_and_the_group_once() -> None:
+    first = health(health_pb2.VERDICT_WARNING, clusters=[{"name": "a"}], next_page_token="2")
+    async with one_node(GetHealth=first, GetHealth2=health(first.fleet.verdict, clusters=[{"name": "b"}])) as node:
+        value = json.loads((await ask(node, "status", "-o", "json")).out)
+    assert (value["verdict"], len(value["clusters"]), len(value["fleet"]["conditions"])) == ("VERDICT_WARNING", 2, 1)
 
 
 @pytest.mark.parametrize(
-    ("answers", "code"),
+    ("answer", "code"),
     [
-        pytest.param({"ListFindings": WRONG}, 5, id="a-finding"),
-        pytest.param({"ListFindings": analysis_pb2.ListFindingsResponse()}, 4, id="no-evidence"),
-        pytest.param({"ListFindings": OLD}, 4, id="old-evidence"),
-        pytest.param({"ListFindings": NoLeader()}, 4, id="analysis-does-not-answer"),
-        pytest.param({"GetPolicy": policy_pb2.GetPolicyResponse()}, 5, id="off-switch"),
+        pytest.param(WRONG, 5, id="a-finding"),
+        pytest.param(analysis_pb2.ListFindingsResponse(), 4, id="no-evidence"),
+        pytest.param(OLD, 4, id="old-evidence"),
+        pytest.param(NoLeader(), 4, id="analysis-does-not-answer"),
     ],
 )
-async def test_status_is_all_right_only_when_it_is_known_to_be(answers: dict[str, Any], code: int) -> None:
-    async with one_node(**answers) as node:
-        status = await ask(node, "status")
-        findings = await ask(node, "findings")
-    assert status.code == code, status.out
-    assert findings.code == (0 if "GetPolicy" in answers else code), findings.out
+async def test_findings_do_not_succeed_without_recent_evidence(answer: Any, code: int) -> None:
+    async with one_node(ListFindings=answer) as node:
+        assert (await ask(node, "findings")).code == code
 
 
-async def test_status_asks_the_members_nobody_named_and_exits_with_5_when_one_is_gone() -> None:
+async def test_full_status_lists_each_member_once_by_the_name_that_the_group_uses() -> None:
     gone = NodeAddress("127.0.0.1", free_base_port(2))
     async with one_node() as node:
         node.answers["GetStatus"] = group(node.node, node.node, gone)
-        done = await ask(node, "status", "-o", "json")
+        done = await primacy("status", "--full", "-o", "json", "--nodes", f"localhost:{node.node.base_port}")
 
-    value = json.loads(done.out)
-    assert done.code == 5
-    assert [(entry["node"], entry["healthy"]) for entry in value["nodes"]] == [
-        (str(node.node), True),
-        (str(gone), False),
-    ]
-    assert value["blocked_known"] is True
+    nodes = json.loads(done.out)["nodes"]
+    assert [(entry["node"], "group" in entry) for entry in nodes] == [(str(node.node), True), (str(gone), False)]
 
 
-async def test_node_that_was_specified_by_another_name_is_counted_once() -> None:
-    async with one_node() as node:
-        done = await primacy("status", "--nodes", f"localhost:{node.node.base_port}")
+@pytest.mark.parametrize("name", ["Failover", "Switchover"])
+async def test_promotion_is_requested_for_the_epoch_and_the_target_that_were_shown(name: str) -> None:
+    failed = recovery(recovery_pb2.Recovery.STATE_FAILED)
+    answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"failed": P, "chosen": R}, recovery=failed)
+    ending = [recovery_pb2.WatchRecoveryResponse(recovery=failed)]
+    async with one_node(**{f"Start{name}": answer}, WatchRecovery=ending) as node:
+        done = await ask(node, name.lower(), "shop", "--wait")
 
-    assert "1 node, all serving" in done.out
+    dry_run, request = (request for method, request in node.asked if method == f"Start{name}")
+    assert (done.code, done.out.splitlines()[0]) == (1, "replacing p:3306 (epoch 3) with r:3306")
+    assert (dry_run.validate_only, request.validate_only) == (True, False)
+    assert (request.expected_epoch, request.expected_target) == (3, R)
 
 
-async def test_status_tells_what_nobody_acts_on() -> None:
-    blocked = recovery_pb2.BlockedFinding(
-        instance=P, orchestrator_code="DeadMaster", blocker=recovery_pb2.BLOCKER_POLICY, reason="policy is observe"
-    )
-    async with one_node(ListBlockers=recovery_pb2.ListBlockersResponse(blocked=[blocked])) as node:
-        done = await ask(node, "status")
-
-    assert done.code == 5
-    assert "DeadMaster p:3306 blocked: POLICY" in done.out
+async def test_failed_rejoin_exits_with_1() -> None:
+    started = recovery_pb2.StartRejoinResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
+    ending = [recovery_pb2.WatchRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_FAILED))]
+    async with one_node(StartRejoin=started, WatchRecovery=ending) as node:
+        assert (await ask(node, "rejoin", "p:3306", "--wait")).code == 1
 
 
 async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hear() -> None:
@@ -522,10 +535,10 @@ async def test_blockers_come_from_the_leader_although_members_have_addresses_of_
     ):
         elsewhere = NodeAddress("member-1.invalid", 14051)
         for node, role in ((leader, consensus_pb2.ROLE_LEADER), (follower, consensus_pb2.ROLE_FOLLOWER)):
-            status = consensus_pb2.GetStatusResponse(role=role, leader=member(elsewhere, 1))
+            status = consensus_pb2.GetStatusResponse(role=role, leader=member(elsewhere, 1), applied_index=1)
             status.leader.recovery_endpoint = "other.invalid:1"
             node.answers["GetStatus"] = status
-        done = await primacy("status", "--nodes", f"{follower.node},{leader.node}")
+        done = await primacy("blockers", "--nodes", f"{follower.node},{leader.node}")
 
     assert "DeadMaster p:3306 blocked" in done.out
 

@@ -85,7 +85,7 @@ def nodes_in(data: Path) -> list[Path]:
 
 
 async def _leads(nodes: str) -> bool:
-    done = await primacy("status", "--nodes", nodes, "--output", "json")
+    done = await primacy("status", "--full", "--nodes", nodes, "--output", "json")
     if done.code not in {0, 5}:
         return False
     (node,) = json.loads(done.out)["nodes"]

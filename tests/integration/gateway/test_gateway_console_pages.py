@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
+from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
@@ -126,7 +127,7 @@ async def test_token_signs_in_over_tls(browser: Browser, tmp_path: Path) -> None
         assert "secret" not in signed_in.url
 
 
-async def test_clusters_without_a_candidate_and_findings_that_were_held_back_are_shown(page: Page) -> None:
+async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     fleet = cluster_named("shop", 2)
     node = ScriptedNode(fleet)
     attempt = recovery_pb2.Attempt(
@@ -141,11 +142,7 @@ async def test_clusters_without_a_candidate_and_findings_that_were_held_back_are
     attempt.end_time.FromSeconds(attempt.begin_time.seconds + 90)
     answer = recovery_pb2.ListAttemptsResponse(attempts=[attempt], since_time=attempt.begin_time)
     node.answers["ListAttempts"] = lambda _: answer
-    unfit = recovery_pb2.ClusterProtection(cluster_id=fleet[0].cluster_id)
-    node.answers["ListProtection"] = lambda _: recovery_pb2.ListProtectionResponse(clusters=[unfit])
     async with node.behind_gateway() as port:
-        await page.goto(f"http://127.0.0.1:{port}/")
-        await expect(page.locator(".cluster-row")).to_contain_text("is impossible: no candidate")
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
         line = page.locator(".line li")
         await expect(line).to_contain_text("Held back: DeadMaster, shop-1:3306")
@@ -210,14 +207,57 @@ _ACTIONS = (
 )
 
 
-async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:
-    node = ScriptedNode(cluster_named("shop", 2))
+def _accepting(node: ScriptedNode) -> ScriptedNode:
+    """Let every request for a change succeed."""
     for method in public_methods().values():
         if method.service == "recovery" and not method.streams:
             node.answers[method.name] = _succeeding(method)
     ended = recovery_pb2.Recovery(state=recovery_pb2.Recovery.STATE_SUCCEEDED)
     ended.end_time.GetCurrentTime()
     node.first["WatchRecovery"] = lambda: recovery_pb2.WatchRecoveryResponse(recovery=ended)
+    return node
+
+
+_REPLICA = "shop-2.prod.example.net:3306"
+_REMEDIES = {
+    "acknowledge --all --comment …": "Acknowledge",
+    f"failover shop --to {_REPLICA}": "StartFailover",
+    f"recover {_REPLICA}": "StartRecovery",
+    f"rejoin {_REPLICA}": "StartRejoin",
+    f"discover {_REPLICA}": "Discover",
+    f"forget {_REPLICA}": "Forget",
+    f"replication skip {_REPLICA}": "SkipTransaction",
+    f"errant inject {_REPLICA}": "InjectEmpty",
+    f"semi-sync {_REPLICA} --replica on": "SetSemiSync",
+    "downtime end shop": "EndDowntime",
+    f"maintenance end {_REPLICA}": "EndMaintenance",
+    "policy set shop --mode act --reason WHY": "SetPolicy",
+}
+
+
+async def test_remedies_are_buttons_and_names_lack_their_common_domain(page: Page) -> None:
+    fleet = cluster_named("shop", 2, domain=".prod.example.net")
+    node = _accepting(ScriptedNode(fleet))
+    stored = registry_pb2.Policy(cluster_id=fleet[0].cluster_id, fence_required=True)
+    node.answers["ListPolicies"] = lambda _: registry_pb2.ListPoliciesResponse(policies=[stored])
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await expect(page.locator(".card.good b")).to_have_text(["shop-1:3306", "shop-2:3306", "shop-3:3306"])
+        commands = (*_REMEDIES, "failover shop --unknown-option")
+        node.find(fleet[0], "it is dead", ", or ".join(f"`primacy {command}`" for command in commands))
+        await expect(page.locator(".problems code")).to_have_text(["primacy failover shop --unknown-option"])
+        for command, method in _REMEDIES.items():
+            await page.get_by_title(f"primacy {command}").click()
+            await page.get_by_label("Reason").fill("test")
+            async with page.expect_request(f"**/{method}") as request:
+                await page.keyboard.press("Enter")
+            await expect(page.locator("dialog .result"), command).to_have_text("Done.")
+            await page.keyboard.press("Escape")
+        assert '"fenceRequired":true,"mode":"MODE_ACT"' in str((await request.value).post_data)
+
+
+async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:
+    node = _accepting(ScriptedNode(cluster_named("shop", 2)))
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop/shop-2:3306")
         for action in _ACTIONS:

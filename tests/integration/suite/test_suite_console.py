@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 
 import grpc
@@ -11,7 +12,9 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.nodes import Service
 from tests.support.browser import chromium
+from tests.support.command_line import primacy
 from tests.support.eventually import eventually
+from tests.support.http import fetch
 from tests.support.lab import Lab, LabInstance
 from tests.support.outcome import source_of, writable
 from tests.support.suite import Suite
@@ -71,7 +74,7 @@ async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_
         node, page = suite.node(1), await browser.new_page()
         await page.goto(f"http://{node.node.endpoint(Service.GATEWAY)}/")
         await page.locator(".cluster-row").click()
-        await page.get_by_role("button", name="Failover").click()
+        await page.get_by_role("button", name="Failover …").click()
         await page.get_by_label("Reason").fill("test")
 
         fleet.primary.kill()
@@ -83,6 +86,66 @@ async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_
             await node.recovery.StartFailover(recovery_pb2.StartFailoverRequest(cluster=fleet.primary.endpoint))
         assert [server.endpoint for server in await writable(fleet.replicas)] == [successor]
         assert len(await node.recoveries()) == 1
+
+
+async def _all_screens_show(verdict: str, suite: Suite, overview: Page, http_status: int = 200) -> None:
+    node = suite.node(1).node
+
+    async def agree() -> bool:
+        await expect(overview.locator("h1")).to_contain_text(verdict, ignore_case=True, timeout=_WITHIN_MS)
+        response = await fetch(node.base_port + Service.GATEWAY.value, "/api/status")
+        assert (response.status, response.json["Details"]["Verdict"]) == (http_status, verdict)
+        status = await primacy("status", "--nodes", str(node), "--timeout", "2s")
+        assert (status.out.partition(":")[0].lower(), status.code == 0) == (verdict, verdict == "healthy")
+        return True
+
+    await eventually(agree, within=60, message=suite.logs)
+
+
+async def test_blocked_failover_is_critical_on_every_screen_and_is_unblocked_on_a_phone(
+    lab: Lab, tmp_path: Path
+) -> None:
+    expect.set_options(timeout=2 * _WITHIN_MS)
+    fleet = await lab.deploy("p -> r1 r2")
+    async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
+        await suite.settled(fleet)
+        overview, phone = await browser.new_page(), await browser.new_page(viewport={"width": 375, "height": 600})
+        for page in (overview, phone):
+            await page.goto(f"http://{suite.node(1).node.endpoint(Service.GATEWAY)}/")
+        await _all_screens_show("healthy", suite, overview)
+        await phone.locator(".cluster-row").click()
+        await expect(phone.locator(".if-died h2")).to_have_text("A failover now can lose data")
+        await expect(phone.locator(".possible-loss")).not_to_contain_text("loss: none")
+
+        await phone.get_by_role("button", name="Failover …").click()
+        for selector in (".possible-loss b", "#reason", "button.primary"):
+            await expect(phone.locator(f"dialog {selector}")).to_be_in_viewport(ratio=1)
+        await phone.get_by_role("button", name="Cancel").click()
+
+        fleet.primary.kill()
+        await expect(phone.locator(".past .mark.good")).to_be_visible()
+        await expect(phone.locator(".toolbar")).to_contain_text("1 replica, 1 down")
+        (successor,) = await writable(fleet.replicas)
+        successor.kill()  # Anti-flapping blocks its failover.
+        await _all_screens_show("critical", suite, overview)
+        await overview.reload()
+        await expect(overview.locator(".cluster-row.critical .count")).to_have_text("1")
+
+        await phone.get_by_role("button", name="Acknowledge the recovery").first.click()
+        await phone.get_by_label("Reason").fill("test")
+        await phone.get_by_role("button", name="Acknowledge", exact=True).click()
+        await expect(phone.locator("dialog .result")).to_have_text("Done.")
+        await phone.get_by_role("button", name="Close").click()
+        survivors = [replica for replica in fleet.replicas if replica is not successor]
+        await eventually(lambda: writable(survivors), within=30, message=suite.logs)
+
+        await phone.locator(".past a").last.click()
+        await expect(phone.locator(".steps")).to_contain_text("as expected of a dead server")
+        await expect(phone.locator(".steps .critical, .steps .error")).to_have_count(0)
+
+        suite.node(1).processes[Service.RECOVERY].signal(signal.SIGSTOP)
+        await _all_screens_show("unknown", suite, overview, http_status=500)
+        await expect(overview.locator(".cluster-row.unknown")).to_have_count(1)
 
 
 async def _primary(page: Page, former: LabInstance) -> str | None:

@@ -124,8 +124,7 @@ async def a_broken_replica(node: SuiteNode, fleet: Fleet) -> None:
 
     async def is_told() -> bool:
         status = await primacy("status", "--nodes", str(node.node))
-        lines = [line for line in status.out.splitlines() if not line.startswith("passwords")]  # The lab has no TLS.
-        return (status.code, len(lines)) == (5, 5)
+        return status.code == 5 and status.out.startswith(("WARNING", "CRITICAL"))
 
     await eventually(is_told, within=10, message="`primacy status` counts a finding that is not pending any more")
     await r1.execute("SET sql_log_bin = 0", "DELETE FROM app.once", "SET sql_log_bin = 1", "START REPLICA")

@@ -5,12 +5,10 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import Line, plain
 from services.ctl.views.findings import findings_lines
-from services.ctl.views.status import status_lines
 from services.ctl.views.topology import chosen_clusters, clusters_lines
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
@@ -81,16 +79,3 @@ CRITICAL data centre dc1 is lost: 300 of 302 servers do not respond
   16  DeadMaster  db0:3306, db1:3306, db2:3306 and 13 more
 CRITICAL DeadMaster db7:3306"""
     )
-
-
-def test_status_counts_blockers_by_reason() -> None:
-    kinds = [recovery_pb2.BLOCKER_BRAKE] * 3 + [recovery_pb2.BLOCKER_DOWNTIME]
-    blocked = [recovery_pb2.BlockedFinding(blocker=kind, reason="because") for kind in kinds]
-    assert (
-        text(status_lines((), blocked, NOW, full=False))
-        == """\
-4 findings are not acted on; see `primacy blockers`:
-  3  BRAKE     because
-  1  DOWNTIME  because"""
-    )
-    assert len(status_lines((), blocked, NOW)) > 4

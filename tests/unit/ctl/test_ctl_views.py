@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,7 +13,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import policy_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import Line, plain
@@ -21,14 +21,7 @@ from services.ctl.views.findings import blockers_lines, changes_lines, explain_l
 from services.ctl.views.plan import loss_line, plan_lines, preflight_lines, would_break
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines
 from services.ctl.views.registry import standing_lines, why_held_back
-from services.ctl.views.status import (
-    FleetStatus,
-    NodeStatus,
-    differing_states,
-    fleet_lines,
-    refused_lines,
-    status_lines,
-)
+from services.ctl.views.status import NodeStatus, differing_states, health_lines, nodes_lines
 from services.ctl.views.topology import primaries_lines
 
 NOW = datetime(2026, 1, 31, 12, 0, 0, tzinfo=UTC)
@@ -350,7 +343,7 @@ def test_status_is_a_line_a_node_then_what_is_wrong() -> None:
     ]
 
     assert (
-        text(status_lines(nodes, blocked, NOW))
+        text([*nodes_lines(nodes), *blockers_lines(blocked, NOW)])
         == """
 node1  h:1          leads          term 4  lease 900 ms  2 of 3 voters  log 90/90  all serving
 node2  h:2          follows node1  term 4  -             has quorum     log 90/90  analysis not serving
@@ -365,15 +358,15 @@ def test_group_without_a_leader_is_not_healthy() -> None:
     status.ClearField("leader")
     node = NodeStatus("h:2", status, "", SERVING)
 
-    shown = text(status_lines([node], [], NOW))
+    shown = text(nodes_lines([node]))
 
-    assert not node.healthy
+    assert not node.is_ready
     assert "no leader" in shown
     assert "NO_QUORUM on h:2: only a minority of the voters is in contact" in shown
 
 
 def test_unknown_blockers_are_said_to_be_unknown() -> None:
-    assert "unknown" in text(status_lines([], None, NOW))
+    assert "unknown" in text(blockers_lines(None, NOW))
 
 
 def test_members_that_applied_the_same_must_hold_the_same() -> None:
@@ -468,89 +461,54 @@ def test_what_a_monitor_alarms_for(fields: dict[str, Any], alarm: bool) -> None:
     assert is_alarm(analysis_pb2.Finding(**fields)) is alarm
 
 
-def fleet(**fields: Any) -> FleetStatus:
-    """Return a fleet in which everything is all right, but for some fields."""
-    leads = group(1, consensus_pb2.ROLE_LEADER)
-    acts = policy_pb2.GetPolicyResponse(
-        recoveries_on=True, effective=registry_pb2.Policy(mode=registry_pb2.Policy.MODE_ACT)
-    )
-    clusters = [topology_pb2.Cluster(cluster_id="id", alias="orders", instance_count=3)]
-    made = FleetStatus([NodeStatus("h:1", leads, "", SERVING)], [], timedelta(seconds=1), clusters, acts, [])
-    return replace(made, **fields)
+def broken_cluster(name: str) -> health_pb2.ClusterHealth:
+    cluster = health_pb2.ClusterHealth(name=name, primary=at("p"), verdict="VERDICT_WARNING", cause="TYPE_REPLICATING")
+    add = partial(cluster.conditions.add, status="STATUS_FALSE", transition_time=ago(60))
+    add(type="TYPE_WRITABLE", status="STATUS_TRUE", evidence="p commits")
+    add(type="TYPE_REPLICATING", reason="replica-broken", evidence="r has stopped", remedy="start it")
+    add(type="TYPE_FAILOVER_READY", reason="policy", evidence="it only advises", accepted="by ada")
+    cluster.rehearsal.MergeFrom(health_pb2.Rehearsal(candidate=at("s"), expected_outage=milliseconds(200)))
+    return cluster
 
 
-def test_five_lines_say_that_everything_is_all_right() -> None:
+def test_status_of_a_cluster_has_its_own_verdict_and_every_condition() -> None:
+    fleet = health_pb2.FleetHealth(verdict="VERDICT_CRITICAL", summary="another cluster")
+    response = health_pb2.GetHealthResponse(fleet=fleet, clusters=[broken_cluster("shop")])
     assert (
-        text(fleet_lines(fleet()))
+        text(health_lines(response, NOW, of_cluster=True))
         == """
-healthy
-servers     3 servers in 1 cluster, last read 1.00 s ago
-findings    none
-group       node1 leads, 1 node, all serving, 2 of 3 voters
-automation  on"""
+WARNING: shop: r has stopped
+cluster shop: WARNING, primary p:3306
+  Writable       true   1m00s  p commits
+  Replicating    false  1m00s  replica-broken: r has stopped
+                               fix: start it
+  FailoverReady  false  1m00s  policy: it only advises
+                               accepted: by ada
+  a failover is not ready; once it is, it promotes s:3306 in about 200 ms; possible loss: unknown"""
     )
 
 
-OFF = policy_pb2.GetPolicyResponse(recoveries_off_by=registry_pb2.Written(owner="ada", reason="a move"))
-DOWN = analysis_pb2.Finding(
-    kind=analysis_pb2.FINDING_KIND_SERVER_DOWN,
-    instance=at("r"),
-    severity=analysis_pb2.SEVERITY_WARNING,
-    description="why",
-)
+def test_status_of_a_thousand_clusters_fits_on_a_screen_with_the_worst_first() -> None:
+    response = health_pb2.GetHealthResponse(clusters=[broken_cluster(f"c{number}") for number in range(1000)])
+    response.clusters[700].verdict = health_pb2.VERDICT_CRITICAL
+    lines = [plain(line) for line in health_lines(response, NOW)]
+    assert len(lines) < 25
+    assert lines[1].startswith("cluster c700: CRITICAL")
+    assert lines[-1].startswith("1000 clusters: 1 critical, 999 warning")
 
 
-@pytest.mark.parametrize(
-    ("changed", "verdict", "words"),
-    [
-        pytest.param({"findings": [DOWN]}, "WARNING server-down r:3306: why", "1 warning, see", id="finding"),
-        pytest.param({"findings": None}, "not known", "no analysis service responds", id="nobody-knows"),
-        pytest.param({"staleness": timedelta(minutes=5)}, "not known", "last read 5m00s ago", id="old-evidence"),
-        pytest.param({"staleness": None}, "not known", "never read", id="no-evidence"),
-        pytest.param({"standing": OFF}, "no finding", "off in the whole fleet, by ada: a move", id="off-switch"),
-        pytest.param(
-            {"policies": [registry_pb2.Policy(cluster_id="id", mode=registry_pb2.Policy.MODE_OBSERVE)]},
-            "healthy",
-            "on, but not for cluster id (observe)",
-            id="one-cluster-is-only-observed",
-        ),
-    ],
-)
-def test_the_first_line_says_what_is_not_all_right(changed: dict[str, Any], verdict: str, words: str) -> None:
-    shown = text(fleet_lines(fleet(**changed)))
-    assert shown.startswith(f"\n{verdict}")
-    assert words in shown
-    assert len(shown.splitlines()) == 6
-
-
-@pytest.mark.parametrize(
-    ("poll_ms", "old", "verdict", "words"),
-    [
-        pytest.param(5500, 0, "healthy", "", id="keeps-up"),
-        pytest.param(
-            12_000, 0, "healthy", "; h:1 is behind: it reads replicas every 12 s instead of 5.00 s", id="slower"
-        ),
-        pytest.param(20000, 7, "no finding", ", and the last reading of 7 servers is too old", id="old-readings"),
-    ],
-)
-def test_a_node_that_is_behind_with_its_probes_is_named(poll_ms: int, old: int, verdict: str, words: str) -> None:
-    probes = discovery_pb2.GetDiscoveryStatusResponse(
-        poll=milliseconds(poll_ms), poll_setting=milliseconds(5000), outdated_count=old
-    )
-    shown = text(fleet_lines(fleet(nodes=[replace(fleet().nodes[0], probes=probes)])))
-    assert shown.startswith(f"\n{verdict}")
-    assert words in shown
-    assert ("is behind" in shown) is bool(words)
+@pytest.mark.parametrize(("poll_ms", "is_behind"), [(5500, False), (12_000, True)])
+def test_a_node_that_is_behind_with_its_probes_is_named(poll_ms: int, is_behind: bool) -> None:
+    probes = discovery_pb2.GetDiscoveryStatusResponse(poll=milliseconds(poll_ms), poll_setting=milliseconds(5000))
+    assert ("h:1 is behind" in text(nodes_lines([NodeStatus("h:1", None, "", SERVING, probes)]))) is is_behind
 
 
 def test_ignored_endpoints_are_counted_and_listed() -> None:
     refused = [discovery_pb2.RefusedEndpoint(endpoint=at(f"h{number}"), reason="why") for number in range(52)]
-    probes = discovery_pb2.GetDiscoveryStatusResponse(refused=refused[:1])
-    status = text(fleet_lines(fleet(nodes=[replace(fleet().nodes[0], probes=probes)])))
-    assert "ignored: h0:3306, see `primacy status --full`" in status
-    shown = text(refused_lines(refused)).splitlines()
-    assert shown[1].split() == ["ignored", "h0:3306", "why"]
-    assert (len(shown), shown[-1]) == (52, "and 2 more: `GetDiscoveryStatus` has them all")
+    probes = discovery_pb2.GetDiscoveryStatusResponse(refused=refused)
+    shown = text(nodes_lines([NodeStatus("h:1", None, "", SERVING, probes)])).splitlines()
+    assert shown[2].split() == ["ignored", "h0:3306", "why"]
+    assert (len(shown), shown[-1]) == (53, "and 2 more: --output json has them all")
 
 
 def test_changes_are_told_with_how_long_the_finding_before_held() -> None:

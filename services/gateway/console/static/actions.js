@@ -2,8 +2,8 @@
 
 import { call, stream } from './api.js';
 import { h } from './dom.js';
-import { asWords, fleet, get } from './fleet.js';
-import { lossText, stepList } from './plan.js';
+import { asWords, clusterId, fleet, get, sentence, shorten } from './fleet.js';
+import { candidates, lossNotice, stepList } from './plan.js';
 import { duration, endpoint, facts, href, mark, parsed, span } from './show.js';
 import { update } from './updates.js';
 
@@ -15,13 +15,16 @@ const operator = () => fleet.caller?.name ?? '';
 
 const clusterOf = (name) => get('server', name)?.cluster;
 
+/** Return a server or a cluster as the target of a request. */
+export const targetOf = (name) => (/:\d+$/.test(name) ? { instance: parsed(name) } : { clusterId: clusterId(name) });
+
 async function begin(action) {
-  current = { ...action, phase: action.plan ? 'planning' : 'planned', id: crypto.randomUUID?.() ?? uuid(), steps: [] };
+  current = { ...action, phase: action.plan ? 'planning' : 'planned', id: crypto.randomUUID?.() ?? uuid() };
   const mine = current;
   // The dialog may stay open during a failover: its request is only for the primary that the page shows now.
   mine.expected = action.cluster ? { expected_epoch: get('primary', action.cluster)?.epoch ?? 0 } : {};
   dialog().showModal();
-  update(focusFirst);
+  update();
   if (!action.plan) return;
   try {
     mine.planned = await action.plan(mine.expected);
@@ -29,10 +32,8 @@ async function begin(action) {
   } catch (error) {
     Object.assign(mine, { phase: 'refused', problem: error.message });
   }
-  update(focusFirst);
+  update();
 }
-
-const focusFirst = () => dialog().querySelector('input, footer button')?.focus();
 
 /** Browsers have `randomUUID` only on loopback and with TLS. */
 function uuid() {
@@ -73,8 +74,7 @@ async function watch(action, signal) {
     try {
       for await (const { recovery } of stream('RecoveryService/WatchRecovery', { recovery_id: action.id }, signal)) {
         if (!recovery) continue;
-        action.steps = recovery.steps ?? [];
-        action.isKnown = true;
+        action.record = recovery;
         if (recovery.endTime) finish(action, recovery.state, recovery.error);
         update();
         if (recovery.endTime) return;
@@ -102,16 +102,29 @@ export function actionDialog() {
   return h('dialog', { id: 'action', 'aria-labelledby': 'action-title', oncancel: closed }, current && content(current));
 }
 
-const content = (action) => [
-  h('h2', { id: 'action-title' }, action.title),
-  action.text && h('p', null, action.text),
-  action.phase === 'planning' && h('p', { class: 'quiet', role: 'status' }, 'Planning …'),
-  action.phase === 'refused' && refusal(action),
-  action.planned && ['planned', 'refused'].includes(action.phase) && planView(action.planned),
-  action.phase === 'planned' && form(action),
-  action.phase === 'refused' && h('footer', null, closeButton()),
-  ['running', 'ended', 'failed'].includes(action.phase) && progress(action),
-];
+/** Only the middle part scrolls, so that the reason and the buttons stay in sight. */
+function content(action) {
+  const hasStarted = ['running', 'ended', 'failed'].includes(action.phase);
+  return [
+    h('h2', { id: 'action-title' }, shorten(action.title)),
+    h(
+      'div',
+      { class: 'scrolls', tabindex: 0 },
+      hasStarted
+        ? progress(action)
+        : [
+            action.phase === 'refused' && refusal(action),
+            lossNotice(action.planned?.loss),
+            action.text && h('p', null, action.text),
+            action.phase === 'planning' && h('p', { class: 'quiet', role: 'status' }, 'Planning …'),
+            action.planned && planView(action.planned),
+          ],
+    ),
+    action.phase === 'planned' && action.run
+      ? form(action)
+      : h('footer', null, action.record && h('a', { href: href('recovery', action.id), onclick: close }, 'The record'), closeButton()),
+  ];
+}
 
 const refusal = (action) =>
   h('p', { class: 'notice critical', role: 'alert' }, h('b', null, 'Not possible. '), action.problem || action.planned.reason);
@@ -120,6 +133,7 @@ function planView(plan) {
   return [
     plan.facts && facts(...plan.facts),
     plan.notes?.map((note) => h('p', { class: 'quiet' }, note)),
+    candidates(plan.candidates ?? []),
     plan.steps?.length ? [h('h3', null, 'What will be done'), stepList(plan.steps)] : null,
   ];
 }
@@ -141,8 +155,8 @@ function progress(action) {
   const state = { running: 'working', ended: 'good', failed: 'critical' }[action.phase];
   return [
     h('p', { class: `result ${state}`, role: 'status' }, mark(state, ''), ' ', done),
-    stepList(action.steps),
-    h('footer', null, action.isKnown && h('a', { href: href('recovery', action.id), onclick: close }, 'The record'), closeButton()),
+    lossNotice(action.record?.endTime && action.record.loss),
+    stepList(action.record?.steps ?? [], action.record),
   ];
 }
 
@@ -153,9 +167,10 @@ function fromRecoveryPlan({ plan }) {
     reason: refusalReason,
     chosen,
     steps,
+    candidates: plan.candidates,
+    loss: !code && loss,
     facts: [
-      ['New primary', endpoint(chosen)],
-      ['Possible loss', !code && lossText(loss)],
+      ['New primary', shorten(endpoint(chosen))],
       ['Without writes for', estimatedTime && `about ${span(duration(estimatedTime))}`],
       ['Will not follow', lostReplicas?.map(endpoint).join(', ')],
     ],
@@ -186,11 +201,38 @@ export const switchover = (cluster, alias, target) =>
     ...(target ? { target: parsed(target) } : { choose_target: true }),
   });
 
-export const failover = (cluster, alias) =>
-  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster }, {
+export const failover = (cluster, alias, target) =>
+  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, target: target && parsed(target) }, {
     isRisky: true,
-    text: 'For a primary that is broken, but not detected as dead. If it is healthy, use a switchover: that loses nothing.',
+    text: 'It ignores downtimes and anti-flapping. If the primary is healthy, use a switchover: that loses nothing.',
   });
+
+const planFailure = async (name) => fromRecoveryPlan(await call('RecoveryService/Plan', { failed: parsed(name) }));
+
+export const showPlan = (name) => begin({ title: `Plan of a failover of ${name}`, plan: () => planFailure(name) });
+
+export const recover = (name) =>
+  begin({
+    title: `Recover ${name}`,
+    text: 'Starts the recovery for its finding now.',
+    verb: 'Start the recovery',
+    cluster: clusterOf(name),
+    isRecorded: true,
+    isRisky: true,
+    // `Plan` assumes that the server is dead; one that responds gets another recovery.
+    plan: get('server', name)?.down && (() => planFailure(name)),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRecovery', { request_id, expected_epoch, failed: parsed(name), requested_by: operator() }),
+  });
+
+export function acknowledge(which) {
+  const record = get('recovery', which.recovery_id);
+  return begin({
+    title: record ? `Acknowledge: ${sentence(record)}` : 'Acknowledge recoveries',
+    text: 'An acknowledged recovery no longer blocks others. A failover that it has blocked starts at once.',
+    verb: 'Acknowledge',
+    run: ({ reason }) => call('RecoveryService/Acknowledge', { ...which, owner: operator(), comment: reason }),
+  });
+}
 
 export const rejoin = (name) =>
   begin({
@@ -229,6 +271,70 @@ export const startReplication = (name) =>
 export const stopReplication = (name) =>
   change('StopReplication', `Stop replication of ${name}`, 'Stop it', { instance: parsed(name) });
 
+export const restartReplication = (name) => change('RestartReplication', `Restart replication of ${name}`, 'Restart it', { instance: parsed(name) });
+
+export const repoint = (name) => change('Repoint', `Point ${name} at its source again`, 'Re-point it', { instance: parsed(name) });
+
+export const enableGtid = (name) => change('EnableGtid', `Enable GTID positioning on ${name}`, 'Enable it', { instance: parsed(name) });
+
+export const setSemiSync = (name, side, value) =>
+  change('SetSemiSync', `Switch semi-sync ${value} for ${name} as a ${side}`, `Switch it ${value}`, { instance: parsed(name), [`${side}_side`]: value === 'on' });
+
+const DATA_DIFFERS = { isRisky: true, text: 'This only makes the GTID sets equal. The data may still differ: compare it.' };
+
+export const skipTransaction = (name) => change('SkipTransaction', `Skip the failed transaction on ${name}`, 'Skip it', { instance: parsed(name) }, DATA_DIFFERS);
+
+export const injectEmpty = (name) => change('InjectEmpty', `Inject the errant GTIDs of ${name} on the primary`, 'Inject them', { instance: parsed(name) }, DATA_DIFFERS);
+
+export const discover = (name) =>
+  begin({
+    title: `Discover ${name}`,
+    text: `primacy will log in to ${name} with its MySQL accounts. Continue only if this server is yours.`,
+    verb: 'Discover it',
+    isRisky: true,
+    run: () => call('DiscoveryService/Discover', { endpoint: parsed(name) }),
+  });
+
+export const forget = (name) =>
+  begin({
+    title: `Forget ${name}`,
+    text: 'It is no longer monitored. The server itself is not changed.',
+    verb: 'Forget it',
+    isRisky: true,
+    run: () => call('DiscoveryService/Forget', { endpoint: parsed(name) }),
+  });
+
+export const endMaintenance = (name) =>
+  begin({
+    title: `End the maintenance of ${name}`,
+    verb: 'End it',
+    run: (given) => call('RegistryService/EndMaintenance', { ...given, owner: operator(), target: targetOf(name) }),
+  });
+
+/** Return the stored policy of a scope; only the scope if it has none. */
+async function policyOf(scope) {
+  const key = (policy) => policy.fleet || policy.clusterId || endpoint(policy.instance);
+  let page = {};
+  do {
+    page = await call('RegistryService/ListPolicies', { consistency: 'READ_CONSISTENCY_LINEARIZABLE', page_size: 1_000, page_token: page.nextPageToken });
+    const policy = page.policies?.find((stored) => key(stored) === key(scope));
+    if (policy) return policy;
+  } while (page.nextPageToken);
+  return scope;
+}
+
+export const setMode = (name, mode) =>
+  begin({
+    title: `Set the policy of ${name} to ${mode}`,
+    text: 'Its other fields are kept.',
+    verb: 'Set it',
+    run: async (given) => {
+      const { written, expireTime, ...fields } = await policyOf(name === 'fleet' ? { fleet: true } : targetOf(name));
+      if (expireTime) throw new Error('This policy expires as a whole. Replace it with primacy policy set --replace.');
+      return call('RegistryService/SetPolicy', { ...given, owner: operator(), policy: { ...fields, mode: `MODE_${mode.toUpperCase()}` } });
+    },
+  });
+
 export const beginDowntime = (name) =>
   begin({
     title: `Downtime of ${name}`,
@@ -239,14 +345,14 @@ export const beginDowntime = (name) =>
       h('input', { id: 'hours', name: 'hours', type: 'number', min: 0.25, max: 8760, step: 0.25, required: true, initial: 2 }),
     ],
     run: (given, { hours }) =>
-      call('RegistryService/BeginDowntime', { ...given, owner: operator(), target: { instance: parsed(name) }, duration: `${Math.round(hours * 3_600)}s` }),
+      call('RegistryService/BeginDowntime', { ...given, owner: operator(), target: targetOf(name), duration: `${Math.round(hours * 3_600)}s` }),
   });
 
 export const endDowntime = (name) =>
   begin({
     title: `End the downtime of ${name}`,
     verb: 'End it',
-    run: (given) => call('RegistryService/EndDowntime', { ...given, owner: operator(), target: { instance: parsed(name) } }),
+    run: (given) => call('RegistryService/EndDowntime', { ...given, owner: operator(), target: targetOf(name) }),
   });
 
 export const switchRecoveries = (value) =>

@@ -1,32 +1,31 @@
 /** One cluster: its replication tree, live, what is wrong with it, and what a failover would do now. */
 
-import { beginDowntime, detach, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, startReplication, stopReplication, switchover } from './actions.js';
+import { beginDowntime, detach, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, clusterId, fleet, get, isReplica, serversOf, serverState, summary } from './fleet.js';
-import { candidates, lossText } from './plan.js';
-import { recoveryLine } from './recoveries.js';
-import { ago, duration, endpoint, facts, href, longName, mark, parsed, plural, prose, span } from './show.js';
+import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, serversOf, serverState, shorten, summary } from './fleet.js';
+import { metConditions, problem, unmetConditions } from './health.js';
+import { lossNotice } from './plan.js';
+import { blockedRecovery, recoveryLine } from './recoveries.js';
+import { remedy } from './remedies.js';
+import { ago, duration, endpoint, facts, href, longName, mark, parsed, plural, span, STATES } from './show.js';
 import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
 
 const RECENT = 5;
 const DRAG_FROM = 6;
-const SPREAD_MS = 3_000;
 const COLOURS = 6;
 /** Size of the font, in pixels, for which the picture was drawn. */
 const DESIGNED_AT = 15;
 
 const unfolded = new Set();
-/** Clusters whose plan was asked for before. */
-const planned = new Set();
 /** The replica that is being dragged: `{name, x, y, dx, dy, over}`. */
 let drag = null;
 
 export function clusterView(name, selected) {
   const id = clusterId(name);
   if (!id) return h('p', { class: 'empty' }, fleet.caller ? `There is no cluster ${name}.` : 'Connecting …');
-  const found = summary(id);
+  const cluster = summary(id);
   const servers = new Map(serversOf(id).map((each) => [each, get('server', each)]));
   const recoveries = all('recovery').filter(([, each]) => each.cluster === id);
   recoveries.sort(([, one], [, other]) => other.start - one.start);
@@ -34,62 +33,58 @@ export function clusterView(name, selected) {
     h(
       'div',
       { class: 'toolbar' },
-      h('h1', null, mark(found.state), ' ', found.alias),
-      h('p', { class: 'quiet' }, subtitle(found, id)),
+      h('h1', null, mark(cluster.state, ''), ' ', shorten(cluster.alias), h('span', { class: 'verdict' }, STATES[cluster.state])),
+      h('p', { class: 'quiet' }, subtitle(cluster, id)),
       h(
         'div',
         { class: 'actions' },
-        h('button', { type: 'button', onclick: () => switchover(id, found.alias) }, 'Switchover …'),
-        h('button', { type: 'button', onclick: () => failover(id, found.alias) }, 'Failover …'),
+        h('button', { type: 'button', onclick: () => switchover(id, cluster.alias) }, 'Switchover …'),
+        h('button', { type: 'button', onclick: () => failover(id, cluster.alias) }, 'Failover …'),
       ),
     ),
-    found.running && h('a', { class: 'notice working', href: href('recovery', found.running) }, h('b', null, found.remark), ' is running. ', h('span', { class: 'go' }, 'Watch the steps')),
-    h('section', { class: 'problems', 'aria-label': 'Findings' }, findings(servers)),
+    cluster.running && h('a', { class: 'notice working', href: href('recovery', cluster.running) }, h('b', null, cluster.remark), ' is running. ', h('span', { class: 'go' }, 'Watch the steps')),
+    h('section', { class: 'problems', 'aria-label': 'Conditions' }, problems(cluster)),
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, tree(id, servers, found, selected), h('div', { class: 'beside' }, ifItDied(found, servers), past(recoveries))),
-      selected && servers.has(selected) && panel(id, found, selected, servers),
+      h('div', { class: 'main' }, tree(id, servers, cluster, selected), h('div', { class: 'beside' }, rehearsal(cluster), metConditions(cluster.health), findings(id, servers), past(recoveries))),
+      selected && servers.has(selected) && panel(id, cluster, selected, servers),
     ),
   ];
 }
 
-function subtitle(found, id) {
+function subtitle(cluster, id) {
   const primary = get('primary', id);
   const since = primary?.epoch > 1 ? `, primary since ${ago(primary.since)}` : '';
-  return `${found.primary ?? 'No primary'}${since} · ${plural(found.replicas.length, 'replica')}${found.running ? '' : ` · a failover now ${found.loss.word}`}`;
+  return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}`;
 }
 
-const ORDER = ['critical', 'warning'];
-
-function findings(servers) {
-  const found = [...servers.keys()].flatMap((name) => (get('findings', name) ?? []).map((each) => ({ ...each, name })));
-  const urgent = found.filter((each) => ORDER.includes(each.severity) && !each.quiet);
-  urgent.sort((one, other) => ORDER.indexOf(one.severity) - ORDER.indexOf(other.severity));
-  return urgent.map((each) => {
-    const blocker = get('blocker', each.name);
-    const isBlocked = blocker && blocker.code === each.code;
-    return h(
-      'article',
-      { key: `${each.name} ${each.kind}`, class: `finding ${each.severity}` },
-      mark(each.severity),
-      h(
-        'div',
-        null,
-        h('p', null, prose(each.text)),
-        isBlocked ? h('p', null, h('b', null, 'Not recovered: '), prose(blocker.reason), blocker.unblocks && [' To unblock: ', prose(blocker.unblocks)]) : each.remedy && h('p', { class: 'quiet' }, prose(each.remedy)),
-      ),
-      h('time', { class: 'quiet' }, each.since && ago(each.since)),
-    );
-  });
+/** Return the conditions that are not true. A blocked recovery follows the most urgent one, because its buttons end the outage. */
+function problems({ id, health }) {
+  if (!health) return problem({ state: 'unknown', title: 'Health is unknown', evidence: fleet.verdict.conditions ? 'there is no verdict on this cluster yet' : fleet.verdict.summary });
+  const blocked = all('blocker').filter(([, blocker]) => blocker.cluster === id && blocker.blocker !== 'recovery_open');
+  const conditions = health.conditions?.filter((condition) => !blocked.some(([, { reason }]) => condition.type === 'failover_ready' && condition.evidence?.includes(reason)));
+  const [worst, ...others] = unmetConditions({ conditions }, id);
+  return [worst, blocked.map(blockedRecovery), others];
 }
 
-function tree(id, servers, found, selected) {
+const ORDER = ['critical', 'warning', 'info'];
+
+/** Return all findings: a condition names only its most urgent cause. */
+function findings(id, servers) {
+  const rows = [...servers.keys()].flatMap((name) => (get('findings', name) ?? []).map((finding) => ({ ...finding, name })));
+  rows.sort((first, second) => ORDER.indexOf(first.severity) - ORDER.indexOf(second.severity));
+  const entry = ({ name, kind, severity, quiet, since, text, remedy: advice }) =>
+    problem({ state: quiet || !STATES[severity] ? 'unknown' : severity, title: shorten(name), code: kind.replaceAll('_', '-'), since, evidence: text, advice: remedy(advice, id) });
+  return rows.length > 0 && h('details', { key: 'findings', class: 'findings' }, h('summary', null, `All findings and advice: ${rows.length}`), rows.map(entry));
+}
+
+function tree(id, servers, cluster, selected) {
   const stateOf = (name) => serverState(servers.get(name), get('findings', name));
   const kindOf = (name) => (name === selected || drag ? '' : stateOf(name) === 'good' ? 'good' : details(servers.get(name)));
   const room = document.querySelector('.main')?.clientWidth || Math.min(innerWidth - 32, 1_200);
   const scale = parseFloat(getComputedStyle(document.documentElement).fontSize) / DESIGNED_AT;
-  const picture = layout(servers, found.primary, room, scale, kindOf, unfolded);
+  const picture = layout(servers, cluster.primary, room, scale, kindOf, unfolded);
   const colours = dataCenters(servers);
   return h(
     'section',
@@ -105,7 +100,7 @@ function tree(id, servers, found, selected) {
       h(
         'ul',
         null,
-        picture.nodes.map((node) => (node.folded ? foldedCard(node, servers, stateOf) : card(id, node, servers, found, stateOf(node.name), colours, selected))),
+        picture.nodes.map((node) => (node.folded ? foldedCard(node, servers, stateOf) : card(id, node, servers, cluster, stateOf(node.name), colours, selected))),
       ),
     ),
     colours.size > 1 && h('p', { class: 'legend' }, [...colours].map(([name, colour]) => h('span', { key: name, class: `dc dc${colour}` }, name))),
@@ -126,7 +121,7 @@ function dataCenters(servers) {
 function foldedCard(node, servers, stateOf) {
   const [first] = node.folded;
   const state = stateOf(first);
-  const text = state === 'good' ? 'all healthy' : details(servers.get(first));
+  const text = state === 'good' ? 'no findings' : details(servers.get(first));
   return h(
     'li',
     { key: node.name, class: 'card folded', style: place(node) },
@@ -141,12 +136,12 @@ function unfold(name) {
 
 const place = (node) => ({ transform: `translate(${node.x}px, ${node.y}px)`, width: `${node.width}px` });
 
-function card(id, node, servers, found, state, colours, selected) {
+function card(id, node, servers, cluster, state, colours, selected) {
   const { name } = node;
   const server = servers.get(name);
   const isDragged = drag?.name === name && drag.moves;
   const isForbidden = drag?.moves && !isDragged && isBelow(name, drag.name, servers);
-  const classes = ['card', state, name === found.primary && 'is-primary', name === selected && 'selected', isDragged && 'dragged', isForbidden && 'forbidden', drag?.over === name && !isForbidden && 'target'];
+  const classes = ['card', state, name === cluster.primary && 'is-primary', name === selected && 'selected', isDragged && 'dragged', isForbidden && 'forbidden', drag?.over === name && !isForbidden && 'target'];
   const style = isDragged ? { ...place(node), transform: `translate(${node.x + drag.dx}px, ${node.y + drag.dy}px)` } : place(node);
   return h(
     'li',
@@ -155,17 +150,17 @@ function card(id, node, servers, found, state, colours, selected) {
       'a',
       { href: href('cluster', id, ...(name === selected ? [] : [name])), draggable: 'false', 'aria-current': name === selected && 'true', onpointerdown: (event) => grab(event, name, server), onclick: afterDrag },
       server.dataCenter && h('i', { class: `dc dc${colours.get(server.dataCenter)}`, title: server.dataCenter }),
-      mark(state),
+      mark(state, state === 'good' ? 'no findings' : undefined),
       h('b', null, longName(server.alias || name)),
-      h('span', { class: 'role' }, role(name, server, found)),
+      h('span', { class: 'role' }, role(name, server, cluster)),
       h('span', { class: 'details' }, details(server)),
       server.sources?.map((source) => h('span', { key: source.at, class: 'unseen' }, `replicates from ${source.at}`)),
     ),
   );
 }
 
-function role(name, server, found) {
-  if (name === found.primary) return server.readOnly ? 'primary, read-only' : 'primary';
+function role(name, server, cluster) {
+  if (name === cluster.primary) return server.readOnly ? 'primary, read-only' : 'primary';
   if (server.readOnly === false && !server.down) return 'writable';
   if (server.groupRole) return server.groupRole;
   return isReplica(server) ? '' : 'no source';
@@ -237,41 +232,25 @@ function afterDrag(event) {
 const version = (servers) =>
   [...servers].map(([name, each]) => [name, each.down, each.readOnly, each.sources?.[0]?.at]).join() + Math.floor(Date.now() / 60_000);
 
-/** Many pages see the same change: they do not ask in the same moment, nor while a recovery is running. */
-async function planFor(id, primary) {
-  if (planned.has(id)) await new Promise((resolve) => setTimeout(resolve, Math.random() * SPREAD_MS));
-  planned.add(id);
-  return call('RecoveryService/Plan', { failed: parsed(primary) });
-}
-
-function heldBack(id) {
-  const gate = get('protection', id)?.gate;
-  return gate && `held back: ${gate}`;
-}
-
-function ifItDied(found, servers) {
-  if (!found.primary || found.running) return null;
-  const { value, error } = answerTo(`plan ${found.id}`, version(servers), () => planFor(found.id, found.primary));
-  const isDead = Boolean(servers.get(found.primary)?.down);
-  const plan = value?.plan;
+/** Return the result of the last dry run of a failover. It is the only statement of this page about the loss. */
+function rehearsal({ health, primary, running, loss: outlook }) {
+  if (!primary || running) return null;
+  const { candidate, expectedOutage, loss } = health?.rehearsal ?? {};
+  const isReady = conditionOf(health, 'failover_ready').status === 'true';
   return h(
     'section',
     { class: 'if-died' },
-    h('h2', null, isDead ? 'The primary is dead' : 'If the primary died now'),
-    error && h('p', { class: 'error' }, error.message),
-    plan && plan.refusal && h('p', null, h('b', null, 'No replica would take over. '), prose(plan.refusalReason)),
-    plan && !plan.refusal && [
-      h('p', null, h('b', null, endpoint(plan.chosen)), ' would take over', plan.estimatedTime ? ` in about ${span(duration(plan.estimatedTime))}.` : '.'),
-      facts(['Possible loss', lossText(plan.loss)], ['Automatic failover', heldBack(found.id)], ['Would not follow', plan.lostReplicas?.map(endpoint).join(', ')]),
-    ],
-    plan && candidates(plan.candidates ?? []),
+    h('h2', null, `A failover now ${outlook.word}`),
+    candidate && h('p', null, !isReady && 'Once it is ready, ', h('b', null, shorten(endpoint(candidate))), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
+    lossNotice(loss),
+    h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
   );
 }
 
 const past = (recoveries) =>
   recoveries.length > 0 && h('section', { class: 'past' }, h('h2', null, 'Recoveries'), h('ul', { class: 'line' }, recoveries.slice(0, RECENT).map((each) => recoveryLine(each, true))));
 
-function panel(id, found, name, servers) {
+function panel(id, cluster, name, servers) {
   const server = servers.get(name);
   const age = Math.floor(Date.now() / 5_000);
   const { value } = answerTo(`server ${name}`, age, () => call('DiscoveryService/GetInstance', { endpoint: parsed(name) }));
@@ -281,7 +260,7 @@ function panel(id, found, name, servers) {
     { class: 'panel', 'aria-label': name },
     h('a', { class: 'close', href: href('cluster', id), 'aria-label': 'Close' }, '×'),
     h('h2', null, name),
-    h('div', { class: 'menu' }, menu(id, found, name, server, servers)),
+    h('div', { class: 'menu' }, menu(id, cluster, name, server, servers)),
     value?.instance && factsOf(value.instance),
     events?.length > 0 && [
       h('h3', null, 'History'),
@@ -290,12 +269,12 @@ function panel(id, found, name, servers) {
   );
 }
 
-function menu(id, found, name, server, servers) {
-  const isPrimary = name === found.primary;
+function menu(id, cluster, name, server, servers) {
+  const isPrimary = name === cluster.primary;
   const button = (text, work) => h('button', { key: text, type: 'button', onclick: work }, text);
   const source = server.sources?.[0];
   return [
-    !isPrimary && isReplica(server) && button('Make it the primary …', () => switchover(id, found.alias, name)),
+    !isPrimary && isReplica(server) && button('Make it the primary …', () => switchover(id, cluster.alias, name)),
     !isPrimary && !isReplica(server) && button('Rejoin …', () => rejoin(name)),
     isReplica(server) && moveMenu(name, servers),
     source && (source.stopped ? button('Start replication …', () => startReplication(name)) : button('Stop replication …', () => stopReplication(name))),
@@ -316,7 +295,7 @@ const moveMenu = (name, servers) =>
       if (target) relocate(name, target);
     } },
     h('option', { value: '' }, 'Move below …'),
-    [...servers.keys()].filter((each) => !isBelow(each, name, servers) && each !== servers.get(name).sources[0].at).map((each) => h('option', { key: each, value: each }, each)),
+    [...servers.keys()].filter((each) => !isBelow(each, name, servers) && each !== servers.get(name).sources[0].at).map((each) => h('option', { key: each, value: each }, shorten(each))),
   );
 
 function factsOf(instance) {

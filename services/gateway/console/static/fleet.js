@@ -1,6 +1,4 @@
-/** What the feed has reported about the fleet, and the state of each cluster derived from it. */
-
-import { plural } from './show.js';
+/** What the feed has reported about the fleet. The state of a cluster is the verdict of recovery, or unknown. */
 
 export const fleet = {
   caller: null,
@@ -9,13 +7,15 @@ export const fleet = {
   /** URL of a trace, with `{trace_id}`. */
   trace_url: '',
   group: {},
+  verdict: { state: 'unknown' },
   starting: null,
-  /** By kind: `server`, `cluster`, `findings`, `primary`, `protection`, `recovery`, `blocker`, `silent`. */
+  /** By kind: `server`, `cluster`, `findings`, `primary`, `health`, `recovery`, `blocker`, `silent`. */
   values: new Map(),
 };
 
 const members = new Map();
 const summaries = new Map();
+const domains = new Map();
 let sorted = null;
 
 const kind = (name) => {
@@ -42,10 +42,19 @@ export function take(line) {
   return entries.length > 0;
 }
 
+/** Discard all verdicts: they are valid only while the feed confirms them. */
+export function withdrawVerdict(reason) {
+  fleet.verdict = { state: 'unknown', summary: reason };
+  kind('health').clear();
+  summaries.clear();
+  sorted = null;
+}
+
 function reset() {
+  withdrawVerdict();
   fleet.values.clear();
   members.clear();
-  summaries.clear();
+  domains.clear();
   fleet.starting = null;
 }
 
@@ -55,13 +64,14 @@ function put(name, key, value) {
   if (value === null) values.delete(key);
   else values.set(key, value);
   if (name === 'server' && before?.cluster !== value?.cluster) {
+    domains.clear();
     members.get(before?.cluster)?.delete(key);
     if (value) {
       if (!members.has(value.cluster)) members.set(value.cluster, new Set());
       members.get(value.cluster).add(key);
     }
   }
-  if (['cluster', 'primary', 'protection'].includes(name)) summaries.delete(key);
+  if (['cluster', 'primary', 'health'].includes(name)) summaries.delete(key);
   else if (name === 'server') [before, value].forEach((each) => summaries.delete(each?.cluster));
   else if (name === 'findings') [before, value].flat().forEach((each) => summaries.delete(each?.cluster));
   else if (name === 'recovery' || name === 'blocker') summaries.delete((value ?? before)?.cluster);
@@ -72,11 +82,26 @@ export const serversOf = (id) => [...(members.get(id) ?? [])].sort(byName);
 
 export const byName = new Intl.Collator('en', { numeric: true }).compare;
 
-/** Return the id of a cluster by its id or its alias. */
+/** Return the id of a cluster by its id, its alias or a member. */
 export function clusterId(name) {
-  if (kind('cluster').has(name)) return name;
-  return all('cluster').find(([, cluster]) => cluster.alias === name)?.[0];
+  if (get('cluster', name) || get('health', name)) return name;
+  return all('cluster').find(([, cluster]) => cluster.alias === name)?.[0] ?? get('server', name)?.cluster;
 }
+
+/** Return the domain that all host names of a cluster end with, such as `.example.net`; addresses have none. */
+function commonDomain(id) {
+  if (!domains.has(id)) {
+    const hosts = serversOf(id).map((name) => name.replace(/:\d+$/, '')).filter((host) => /\.[a-z][\w-]*$/i.test(host));
+    const labels = hosts[0]?.split('.') ?? [];
+    const suffixes = labels.slice(1).map((_, index) => `.${labels.slice(index + 1).join('.')}`);
+    domains.set(id, suffixes.find((suffix) => hosts.every((host) => host.endsWith(suffix))) ?? '');
+  }
+  return domains.get(id);
+}
+
+/** Return a text whose endpoints lack the common domain of their cluster. */
+export const shorten = (text) =>
+  text?.replace(/[\w.-]{1,255}:\d+/g, (name) => name.replace(`${commonDomain(get('server', name)?.cluster)}:`, ':'));
 
 export const isReplica = (server) => Boolean(server?.sources?.length);
 
@@ -86,7 +111,9 @@ export function serverState(server, findings = []) {
   if (server.maintenance || server.downtime) return 'paused';
   if (server.down) return findings.some((each) => each.severity === 'critical' && !each.quiet) ? 'critical' : 'warning';
   const state = worst(findings);
-  return state === 'good' && server.sources?.some((source) => source.stopped) ? 'warning' : state;
+  if (state !== 'good') return state;
+  if (server.sources?.some((source) => source.stopped)) return 'warning';
+  return server.old || conditionOf(get('health', server.cluster), 'monitored').status === 'unknown' ? 'unknown' : 'good';
 }
 
 const worst = (findings) => {
@@ -94,7 +121,12 @@ const worst = (findings) => {
   return ['critical', 'warning'].find((severity) => loud.some((each) => each.severity === severity)) ?? 'good';
 };
 
-export const WORST_FIRST = ['critical', 'working', 'warning', 'unknown', 'paused', 'good'];
+export const WORST_FIRST = ['critical', 'warning', 'unknown', 'pending', 'good'];
+
+/** Return the state that shows a verdict. */
+export const stateOfVerdict = (verdict) => (verdict?.state === 'healthy' ? 'good' : (WORST_FIRST.find((state) => state === verdict?.state) ?? 'unknown'));
+
+export const conditionOf = (health, type) => health?.conditions?.find((condition) => condition.type === type) ?? { status: 'unknown' };
 
 /** Return what the fleet's page shows of a cluster. */
 export function summary(id) {
@@ -106,23 +138,24 @@ function summarise(id) {
   const cluster = get('cluster', id) ?? {};
   const names = serversOf(id);
   const servers = names.map((name) => [name, get('server', name)]);
-  const findings = names.flatMap((name) => get('findings', name) ?? []).filter((each) => each.severity !== 'info');
+  const health = get('health', id);
   const primary = get('primary', id)?.at ?? cluster.primary;
   const replicas = servers.filter(([name]) => name !== primary);
   const running = all('recovery').find(([, each]) => each.cluster === id && each.state === 'running');
-  const blocked = names.map((name) => get('blocker', name)).find(Boolean);
-  const state = running ? 'working' : names.length ? worst(findings) : 'unknown';
-  const first = findings.find((each) => each.severity === state && !each.quiet);
+  const accepted = health?.conditions?.find((condition) => condition.accepted)?.accepted;
   return {
     id,
-    alias: cluster.alias || id,
+    alias: cluster.alias || health?.name || id,
     primary,
-    state,
+    health,
+    state: stateOfVerdict(health),
     running: running?.[0],
-    remark: running ? sentence(running[1]) : blocked && state === 'critical' ? `Not recovered: ${blocked.reason}` : first?.text,
+    remark: running ? sentence(running[1]) : (conditionOf(health, health?.cause).evidence ?? (accepted && `Accepted: ${accepted}`)),
+    liveReplicas: replicas.filter(([, server]) => !server.down && (isReplica(server) || server.groupRole)).length,
+    down: replicas.filter(([, server]) => server.down).length,
     replicas: replicas.map(([name, server]) => serverState(server, get('findings', name))),
     lag: lagOf(replicas.map(([, server]) => server)),
-    loss: protection(get('server', primary), replicas.length, get('protection', id)),
+    loss: outlook(health),
     text: [cluster.alias, cluster.domain, id, ...servers.flatMap(([name, each]) => words(name, each))].join(' ').toLowerCase(),
   };
 }
@@ -137,22 +170,20 @@ function lagOf(replicas) {
   return Math.max(0, ...lags.map((source) => source.lag - (source.delay ?? 0)));
 }
 
-/** Return what a failover would do now, as the end of a sentence. Settings are current; `planned` is up to a minute old, and knows which replicas are fit. */
-function protection(primary, replicas, planned) {
-  const sync = primary?.semiSync;
-  if (!replicas) return { word: 'is impossible: no replica', good: false };
-  if (planned?.candidates === 0) return { word: 'is impossible: no candidate', good: false };
-  if (planned?.gate) return { word: `is held back: ${planned.gate}`, good: null };
-  if (sync?.source && !(sync.works && sync.has >= sync.needs)) return { word: 'can lose data: semi-sync lost', good: false };
-  if (!sync?.source) return { word: 'can lose data: asynchronous', good: null };
-  if (planned?.loss) return { word: `loses at most ${plural(planned.loss, 'transaction')}`, good: false };
-  return { word: 'loses nothing: semi-sync', good: true };
+/** Return what a failover would do now, as the end of a sentence. */
+function outlook(health) {
+  const ready = conditionOf(health, 'failover_ready');
+  if (ready.status === 'false') return { word: `is not ready: ${ready.reason?.replaceAll('-', ' ')}`, good: Boolean(ready.accepted) };
+  if (ready.status !== 'true') return { word: 'is not known to work', good: false };
+  if (!health.rehearsal) return { word: 'is not rehearsed', good: true };
+  const isLossless = health.rehearsal.loss?.state === 'STATE_PROVEN_NONE';
+  return { word: isLossless ? 'loses nothing' : 'can lose data', good: isLossless };
 }
 
 /** Return all clusters, those that need attention first. */
 export function clusters() {
-  sorted ??= all('cluster')
-    .map(([id]) => summary(id))
+  sorted ??= [...new Set([...kind('cluster').keys(), ...kind('health').keys()])]
+    .map(summary)
     .sort((one, other) => WORST_FIRST.indexOf(one.state) - WORST_FIRST.indexOf(other.state) || byName(one.alias, other.alias));
   return sorted;
 }
@@ -187,6 +218,6 @@ export const kindWords = (recovery) =>
 export function sentence(recovery) {
   const { failed, successor, target } = recovery;
   const to = successor ?? target;
-  if (!to || to === failed) return `${kindWords(recovery)}: ${failed}`;
-  return `${kindWords(recovery)}: ${failed} → ${to}`;
+  if (!to || to === failed) return `${kindWords(recovery)}: ${shorten(failed)}`;
+  return `${kindWords(recovery)}: ${shorten(failed)} → ${shorten(to)}`;
 }

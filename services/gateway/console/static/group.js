@@ -4,6 +4,7 @@ import { switchRecoveries } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { asWords, fleet } from './fleet.js';
+import { metConditions, unmetConditions } from './health.js';
 import { ago, duration, endpoint, facts, mark, span } from './show.js';
 import { answerTo } from './updates.js';
 
@@ -17,6 +18,8 @@ export function groupView() {
   const { off } = fleet.group;
   return [
     h('div', { class: 'toolbar' }, h('h1', null, 'Group')),
+    h('section', { class: 'problems', 'aria-label': 'Conditions' }, unmetConditions(fleet.verdict)),
+    metConditions(fleet.verdict),
     h(
       'section',
       { class: off ? 'switch off' : 'switch' },
@@ -50,7 +53,7 @@ function nodes(status) {
         const isSilent = isLeader && !isThis && (contact === undefined || contact > SILENT_MS);
         const roles = [member.memberId === status.leader?.memberId && 'leader', member.memberId === lease?.memberId && 'runs recoveries', member.kind === 'MEMBER_KIND_LEARNER' && 'learner'];
         return [
-          [mark(isSilent ? 'critical' : 'good', isSilent ? 'no contact' : 'in contact'), ' ', member.name],
+          [isSilent ? mark('critical', 'no contact') : isThis || contact <= SILENT_MS ? mark('good', 'in contact') : mark('unknown'), ' ', member.name],
           roles.filter(Boolean).join(', ') || 'follower',
           isThis ? 'this node' : contact === undefined ? '' : `${span(contact)} ago`,
           member.apiEndpoint,

@@ -4,7 +4,7 @@ import { feed, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
 import { actionDialog } from './actions.js';
 import { clusterView } from './cluster.js';
 import { h, render } from './dom.js';
-import { all, fleet, take } from './fleet.js';
+import { all, fleet, take, withdrawVerdict } from './fleet.js';
 import { fleetView } from './overview.js';
 import { groupView } from './group.js';
 import { recoveriesView, recoveryView } from './recoveries.js';
@@ -63,7 +63,6 @@ function notices() {
       connection.problem !== 'sign in' &&
       notice('critical', `${fleet.group.node ?? 'This node'} does not respond. What you see is from ${timeText(connection.heard)}.`),
     off && notice('warning', `Automatic recoveries are off, since ${ago(off.since)}${off.by ? ` by ${off.by}` : ''}${off.reason ? `: ${off.reason}` : ''}.`),
-    fleet.group.node && !fleet.group.leader && notice('critical', 'The group has no leader: no failover is possible until a majority of nodes is connected.'),
     fleet.starting !== null && notice('warning', `Discovery has just started: ${fleet.starting} servers are still to be read.`),
     all('silent').map(([service, problem]) => notice('warning', `The ${service} service of this node does not respond: ${problem}`)),
   ];
@@ -123,6 +122,8 @@ async function listen() {
       connection.refusal = hasToken() ? error.message : '';
     }
     clearInterval(watch);
+    withdrawVerdict('this page is not connected to a node');
+    update();
     if (document.hidden) continue;
     connection.broken ??= Date.now();
     update();

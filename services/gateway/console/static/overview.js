@@ -1,7 +1,8 @@
 /** The whole fleet: a row for each cluster, those that need attention first. Only the rows in sight exist. */
 
 import { h } from './dom.js';
-import { clusters, fleet, WORST_FIRST } from './fleet.js';
+import { clusters, fleet, stateOfVerdict, WORST_FIRST } from './fleet.js';
+import { unmetConditions } from './health.js';
 import { href, longName, mark, plural, prose, span, STATES } from './show.js';
 import { update } from './updates.js';
 
@@ -27,17 +28,19 @@ addEventListener('keydown', (event) => {
 });
 
 export function fleetView() {
-  const found = clusters();
+  const summaries = clusters();
+  const state = stateOfVerdict(fleet.verdict);
   const wanted = filter.text.toLowerCase().split(/\s+/).filter(Boolean);
-  const rows = found.filter(
-    (each) => (!filter.state || each.state === filter.state) && wanted.every((word) => each.text.includes(word)),
+  const rows = summaries.filter(
+    (cluster) => (!filter.state || cluster.state === filter.state) && wanted.every((word) => cluster.text.includes(word)),
   );
   return [
     h(
       'div',
       { class: 'toolbar' },
-      h('h1', null, headline(found)),
-      h('div', { class: 'filters' }, counts(found)),
+      h('h1', null, mark(state, ''), ' ', HEADLINES[state]),
+      h('p', { class: 'summary' }, prose(fleet.verdict.summary)),
+      h('div', { class: 'filters' }, counts(summaries)),
       // Also without clusters: a page that connects again has none for a moment, and would lose what is being typed.
       h('input', {
         id: 'search',
@@ -51,29 +54,22 @@ export function fleetView() {
         },
       }),
     ),
-    rows.length ? table(rows) : h('p', { class: 'empty' }, prose(emptyText(found))),
+    h('section', { class: 'problems', 'aria-label': 'Conditions of the group' }, unmetConditions(fleet.verdict)),
+    rows.length ? table(rows) : h('p', { class: 'empty' }, prose(emptyText(summaries))),
   ];
 }
 
-function headline(found) {
-  const urgent = found.filter((each) => each.state === 'critical').length;
-  if (!found.length) return 'Fleet';
-  if (urgent) return `${plural(urgent, 'cluster')} ${urgent === 1 ? 'needs' : 'need'} attention now`;
-  const busy = found.filter((each) => each.state === 'working').length;
-  if (busy) return `${plural(busy, 'recovery').replace('recoverys', 'recoveries')} running`;
-  const warned = found.filter((each) => each.state === 'warning').length;
-  return warned ? `All clusters take writes, ${warned === 1 ? 'one has' : `${warned} have`} a warning` : 'All clusters are healthy';
-}
+const HEADLINES = { good: 'Healthy', pending: 'Pending', unknown: 'Health is unknown', warning: 'Warning', critical: 'Critical' };
 
-function emptyText(found) {
-  if (found.length) return 'No cluster matches.';
+function emptyText(summaries) {
+  if (summaries.length) return 'No cluster matches.';
   if (fleet.caller === null) return 'Connecting …';
   return 'No cluster is known yet. Add one with `primacy discover HOST:PORT`; the other servers are found from it.';
 }
 
-const counts = (found) =>
+const counts = (summaries) =>
   WORST_FIRST.map((state) => {
-    const count = found.filter((each) => each.state === state).length;
+    const count = summaries.filter((cluster) => cluster.state === state).length;
     if (!count && filter.state !== state) return null;
     const choose = () => {
       filter.state = filter.state === state ? '' : state;
@@ -95,7 +91,7 @@ function table(rows) {
   const lanes = innerWidth < WALL || rows.length * low < innerHeight * 0.8 ? 1 : 2;
   const tops = [0];
   for (let at = 0; at < rows.length; at += lanes) {
-    tops.push(tops.at(-1) + (rows.slice(at, at + lanes).some((each) => each.remark) ? tall : low));
+    tops.push(tops.at(-1) + (rows.slice(at, at + lanes).some((cluster) => cluster.remark) ? tall : low));
   }
   const above = -(document.getElementById('clusters')?.getBoundingClientRect().top ?? 0);
   const line = Math.max(0, tops.findLastIndex((top) => top <= above) - SPARE);
@@ -108,7 +104,7 @@ function table(rows) {
     h(
       'div',
       { id: 'clusters', role: 'rowgroup', style: { height: `${tops.at(-1)}px` } },
-      h('div', { role: 'presentation', class: 'lanes', style: { transform: `translateY(${tops[line]}px)` } }, rows.slice(from, to).map((each, index) => row(each, from + index + 2))),
+      h('div', { role: 'presentation', class: 'lanes', style: { transform: `translateY(${tops[line]}px)` } }, rows.slice(from, to).map((cluster, index) => row(cluster, from + index + 2))),
     ),
   );
 }
@@ -121,25 +117,25 @@ const titles = (isRepeated = false) =>
     h('span', { role: 'columnheader', class: 'unseen' }, 'Remark'),
   );
 
-const row = (each, index) =>
+const row = (cluster, index) =>
   h(
     'div',
-    { key: each.id, class: `cluster-row ${each.state}${each.remark ? ' remarked' : ''}`, role: 'row', 'aria-rowindex': index },
-    h('span', { role: 'cell', class: 'name' }, mark(each.state), h('a', { href: href('cluster', each.id) }, longName(each.alias))),
-    h('span', { role: 'cell', class: 'primary' }, longName(each.primary) ?? 'none'),
-    h('span', { role: 'cell', class: 'replicas', title: plural(each.replicas.length, 'replica') }, replicas(each.replicas)),
-    h('span', { role: 'cell', class: 'lag' }, each.replicas.length ? lag(each.lag) : ''),
-    h('span', { role: 'cell', class: `loss ${each.loss.good === false ? 'weak' : ''}` }, each.loss.word),
-    h('span', { role: 'cell', class: 'remark', title: each.remark }, prose(each.remark)),
+    { key: cluster.id, class: `cluster-row ${cluster.state}${cluster.running ? ' working' : ''}${cluster.remark ? ' remarked' : ''}`, role: 'row', 'aria-rowindex': index },
+    h('span', { role: 'cell', class: 'name' }, mark(cluster.state), h('a', { href: href('cluster', cluster.id) }, longName(cluster.alias))),
+    h('span', { role: 'cell', class: 'primary' }, longName(cluster.primary) ?? 'none'),
+    h('span', { role: 'cell', class: 'replicas', title: plural(cluster.liveReplicas, 'replica') }, replicas(cluster)),
+    h('span', { role: 'cell', class: 'lag' }, cluster.liveReplicas ? lag(cluster.lag) : ''),
+    h('span', { role: 'cell', class: `loss ${cluster.loss.good === false ? 'weak' : ''}` }, cluster.loss.word),
+    h('span', { role: 'cell', class: 'remark', title: cluster.remark }, prose(cluster.remark)),
   );
 
 const lag = (seconds) => (seconds === null ? 'unknown' : seconds < 1 ? '0 s' : span(seconds * 1_000).replace('.0', ''));
 
-/** Return how many replicas there are, and a shape for each that is not healthy. */
-function replicas(states) {
+/** Return how many replicas respond, and a shape for each that is not healthy. */
+function replicas({ replicas: states, liveReplicas }) {
   const bad = states.filter((state) => state !== 'good');
   return [
-    h('span', { class: 'count' }, states.length),
+    h('span', { class: 'count' }, liveReplicas),
     bad.length > 0 && h('span', { class: 'dots', role: 'img', 'aria-label': `${bad.length} not healthy` }, bad.slice(0, MOST_SHAPES).map((state) => mark(state, ''))),
   ];
 }

@@ -1,8 +1,8 @@
 /** Parts of plans and recoveries: steps with their statements, candidates with reasons, the possible loss. */
 
 import { h } from './dom.js';
-import { asWords } from './fleet.js';
-import { duration, endpoint, mark, plural, span } from './show.js';
+import { asWords, shorten } from './fleet.js';
+import { duration, endpoint, mark, plural, prose, span } from './show.js';
 
 const STEP_MARKS = {
   STATE_DONE: ['good', 'done'],
@@ -33,13 +33,22 @@ const STEP_WORDS = {
   change: 'Change',
 };
 
+/** Return whether a step is the fence of a dead primary, which cannot succeed, and the failover did not need it. */
+const isFenceOfDead = (step, record) =>
+  step.kind === 'STEP_KIND_FENCE' &&
+  step.state === 'STATE_FAILED' &&
+  !record.error &&
+  endpoint(step.instance) === endpoint(record.failed) &&
+  (record.kind?.includes('_DEAD_') || record.steps?.some(({ kind }) => kind === 'STEP_KIND_LOCK_OUT'));
+
 /** Return steps with their statements: planned ones, or those of a recovery with their results. */
-export const stepList = (steps) =>
+export const stepList = (steps, record = {}) =>
   h(
     'ol',
     { class: 'steps' },
     steps.map((step) => {
-      const [state, word] = STEP_MARKS[step.state] ?? ['unknown', 'planned'];
+      const isExpected = isFenceOfDead(step, record);
+      const [state, word] = isExpected ? ['paused', 'not possible'] : (STEP_MARKS[step.state] ?? ['unknown', 'planned']);
       const name = (step.kind ?? '').replace('STEP_KIND_', '').toLowerCase();
       const result = step.error || step.outcome;
       return h(
@@ -50,12 +59,12 @@ export const stepList = (steps) =>
           'div',
           null,
           h('b', null, step.purpose ? asWords(name === 'undo' ? `undo: ${step.purpose}` : step.purpose) : (STEP_WORDS[name] ?? asWords(name))),
-          step.instance && h('span', { class: 'at' }, endpoint(step.instance)),
+          step.instance && h('span', { class: 'at' }, shorten(endpoint(step.instance))),
           step.subject && h('span', { class: 'at' }, step.subject),
           step.elapsed && h('span', { class: 'elapsed' }, span(duration(step.elapsed))),
           step.statements?.length ? h('code', null, step.statements.join(';\n')) : null,
-          result && h('p', { class: step.error ? 'error' : 'quiet' }, result),
-          step.remainingStatements?.length ? [h('p', { class: 'error' }, 'Still to be executed there:'), h('code', null, step.remainingStatements.join(';\n'))] : null,
+          result && h('p', { class: step.error && !isExpected ? 'error' : 'quiet' }, isExpected && 'Not possible, as expected of a dead server: ', shorten(result)),
+          step.remainingStatements?.length && !isExpected ? [h('p', { class: 'error' }, 'Still to be executed there:'), h('code', null, step.remainingStatements.join(';\n'))] : null,
         ),
       );
     }),
@@ -63,9 +72,12 @@ export const stepList = (steps) =>
 
 const LOSSES = { STATE_PROVEN_NONE: 'none', STATE_BOUNDED: 'bounded', STATE_UNKNOWN: 'unknown' };
 
-/** Return what a plan may lose, as words. */
-export const lossText = (loss) =>
-  loss ? [LOSSES[loss.state] ?? 'unknown', loss.proof && `: ${loss.proof}`, loss.gtidSet && ` (${loss.gtidSet})`].filter(Boolean).join('') : undefined;
+/** Return what a plan or a recovery may lose; it stands out unless it is proven to be nothing. */
+export function lossNotice(loss) {
+  if (!loss?.state) return null;
+  const state = loss.state === 'STATE_PROVEN_NONE' ? 'good' : loss.gtidSet ? 'critical' : 'warning';
+  return h('p', { class: `possible-loss ${state}` }, h('b', null, mark(state, ''), ` Possible loss: ${LOSSES[loss.state] ?? 'unknown'}`), prose(loss.proof), loss.gtidSet && h('code', null, loss.gtidSet));
+}
 
 const VERDICTS = { CANDIDATE_VERDICT_CHOSEN: ['good', 'chosen'], CANDIDATE_VERDICT_ELIGIBLE: ['unknown', 'possible'], CANDIDATE_VERDICT_REFUSED: ['critical', 'refused'] };
 
@@ -76,5 +88,5 @@ export const candidates = (found) =>
     'details',
     null,
     h('summary', null, `Why: ${plural(found.length, 'candidate')}`),
-    h('ul', { class: 'candidates' }, found.map((each) => h('li', { key: endpoint(each.instance) }, mark(...VERDICTS[each.verdict]), h('b', null, endpoint(each.instance)), ' ', each.reason))),
+    h('ul', { class: 'candidates' }, found.map((each) => h('li', { key: endpoint(each.instance) }, mark(...VERDICTS[each.verdict]), h('b', null, shorten(endpoint(each.instance))), ' ', shorten(each.reason)))),
   );

@@ -3,8 +3,10 @@
 import { cancel } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, fleet, get, sentence } from './fleet.js';
-import { candidates, lossText, stepList } from './plan.js';
+import { all, asWords, fleet, get, sentence, shorten } from './fleet.js';
+import { problem } from './health.js';
+import { candidates, lossNotice, stepList } from './plan.js';
+import { remedy } from './remedies.js';
 import { ago, dayText, duration, endpoint, facts, href, mark, prose, span, timeText, unbroken } from './show.js';
 import { answerTo, update } from './updates.js';
 
@@ -33,7 +35,7 @@ export function recoveryLine([id, recovery], ofCluster = false) {
       { href: href('recovery', id) },
       h('time', null, ofCluster ? ago(recovery.start) : timeText(recovery.start)),
       mark(state, word),
-      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word].filter(Boolean).join(' · '))),
+      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word].filter(Boolean).join(' · ')), recovery.successor && ['bounded', 'unknown'].includes(recovery.loss) && h('b', { class: 'weak' }, 'Transactions may be lost')),
       h('span', { class: 'took' }, took(recovery)),
     ),
   );
@@ -97,17 +99,13 @@ function heldBack() {
     'section',
     { class: 'held' },
     h('h2', null, 'Held back now'),
-    blocked.slice(0, STEP).map(([name, each]) =>
-      h(
-        'article',
-        { key: name, class: 'finding warning' },
-        mark('warning', 'held back'),
-        h('div', null, h('p', null, h('b', null, name), ` ${each.code}: `, prose(each.reason)), each.unblocks && h('p', { class: 'quiet' }, 'To unblock: ', prose(each.unblocks))),
-        h('time', { class: 'quiet' }, each.since && ago(each.since)),
-      ),
-    ),
+    blocked.slice(0, STEP).map(blockedRecovery),
   );
 }
+
+/** Return why the recovery of a server is blocked, and how to unblock it. */
+export const blockedRecovery = ([name, { cluster, blocker, reason, unblocks, since }]) =>
+  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: remedy(unblocks, cluster) });
 
 const PHASES = {
   suspect: 'suspect',
@@ -145,12 +143,12 @@ export function recoveryView(id) {
       shown.state === 'running' && h('div', { class: 'actions' }, h('button', { type: 'button', onclick: () => cancel(id, sentence(shown)) }, 'Cancel …')),
     ),
     recovery.error && h('p', { class: 'notice critical' }, prose(recovery.error)),
+    lossNotice(recovery.loss),
     recovery.description && h('p', { class: 'story' }, prose(recovery.description)),
     recovery.phases?.length > 0 && phases(recovery.phases),
     facts(
       ['Without writes for', shown.blocked !== undefined && span(shown.blocked)],
       ['New primary after', shown.takeover !== undefined && `${span(shown.takeover)}, from the first suspicion`],
-      ['Possible loss', lossText(recovery.loss)],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
       ['Reason', reason],
       ['Do not follow', recovery.lostReplicas?.map(endpoint).join(', ')],
@@ -161,7 +159,7 @@ export function recoveryView(id) {
     ),
     candidates(recovery.candidates ?? []),
     h('h2', null, 'Step by step'),
-    stepList(recovery.steps ?? []),
+    stepList(recovery.steps ?? [], recovery),
     recovery.gates?.length > 0 && h('details', null, h('summary', null, 'Conditions at the start'), h('ul', { class: 'candidates' }, recovery.gates.map((gate) => h('li', { key: gate.name }, mark(gate.open ? 'good' : 'warning', gate.open ? 'met' : 'overridden'), h('b', null, asWords(gate.name)), ' ', gate.description)))),
     recovery.policy?.length > 0 && h('details', null, h('summary', null, 'Policy'), h('ul', { class: 'candidates' }, recovery.policy.map((each) => h('li', { key: each }, each)))),
   ];

@@ -1,6 +1,7 @@
 /** Small parts that all views use: shapes, times, links. */
 
 import { h } from './dom.js';
+import { shorten } from './fleet.js';
 
 const SHAPES = {
   good: ['circle', { cx: 8, cy: 8, r: 4.5 }],
@@ -8,6 +9,7 @@ const SHAPES = {
   critical: ['path', { d: 'M5 1h6l4 4v6l-4 4H5l-4-4V5Z' }],
   working: ['path', { d: 'M8 1a7 7 0 1 1-7 7h3a4 4 0 1 0 4-4Z' }],
   paused: ['path', { d: 'M3 2h4v12H3ZM9 2h4v12H9Z' }],
+  pending: ['path', { d: 'M3 2h10L9 8l4 6H3l4-6Z' }],
   unknown: ['circle', { cx: 8, cy: 8, r: 5, class: 'hollow' }],
 };
 
@@ -17,6 +19,7 @@ export const STATES = {
   critical: 'critical',
   working: 'recovering',
   paused: 'in downtime',
+  pending: 'pending',
   unknown: 'unknown',
 };
 
@@ -63,15 +66,17 @@ export function parsed(text) {
 const TAIL = 9;
 const SHORT = 22;
 
-/** Return a name that is shortened in the middle if there is no room: host names may differ at either end. */
-export const longName = (name) =>
-  !name || name.length <= SHORT ? name : h('span', { class: 'long', title: name }, h('span', null, name.slice(0, -TAIL)), name.slice(-TAIL));
+/** Return a name without the common domain, and shortened in the middle if there is still no room: names may differ at either end. */
+export function longName(name) {
+  const short = shorten(name);
+  return name && h('span', { class: 'long', title: name }, short.length <= SHORT ? short : [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)]);
+}
 
 /** Return a text whose host names are not broken at their hyphens. */
 export const unbroken = (text) => text.split(' ').flatMap((word, index) => [index > 0 && ' ', word.includes('-') ? h('span', { key: index, class: 'word' }, word) : word]);
 
 /** Return a sentence of a service, in which `commands` stand between backticks. */
-export const prose = (text) => text?.split('`').map((part, index) => (index % 2 ? h('code', { key: index }, part) : part));
+export const prose = (text) => text?.split('`').map((part, index) => (index % 2 ? h('code', { key: index }, part) : shorten(part)));
 
 export const href = (...parts) => `#/${parts.map(encodeURIComponent).join('/')}`;
 

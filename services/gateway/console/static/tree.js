@@ -1,11 +1,14 @@
 /** Where each server of a cluster stands in the picture of its replication tree; pure. */
 
-import { byName } from './fleet.js';
+import { byName, shorten } from './fleet.js';
 
 const FOLD_FROM = 9;
 
 const CARD = { width: 252, height: 66 };
-const STEP = { x: 316, y: 82 };
+/** A card grows with the longest name: by so much for each character, beside its shape and its role. */
+const NAME = { character: 9, beside: 116 };
+const GAP = 64;
+const ROW = 82;
 const OUTLINE = { x: 20, y: 76 };
 
 /**
@@ -53,8 +56,10 @@ export function layout(servers, primary, room, scale, kindOf, open) {
   };
   trees.forEach((each) => list(each, null));
   const columns = 1 + Math.max(0, ...nodes.map((node) => node.depth));
-  const isOutline = (columns - 1) * STEP.x + CARD.width > width;
-  const at = isOutline ? outline(nodes, width) : inColumns(trees);
+  const cardWidth = Math.max(CARD.width, ...[...servers].map(([name, server]) => shorten(server.alias || name).length * NAME.character + NAME.beside));
+  const fullWidth = columns * (cardWidth + GAP) - GAP;
+  const isOutline = fullWidth > width;
+  const at = isOutline ? outline(nodes, width) : inColumns(trees, cardWidth);
   const edges = nodes.flatMap((node) =>
     node.folded ? [[node.of, node.name, 0, node.folded[0]]] : sourcesOf(node.name).map((source, index) => [source, node.name, index]),
   );
@@ -65,7 +70,7 @@ export function layout(servers, primary, room, scale, kindOf, open) {
     edges: edges
       .filter(([source]) => at.has(source))
       .map(([source, name, index, leaf]) => ({ key: `${source} ${name}`, name: leaf ?? name, isExtra: index > 0, path: path(at.get(source), at.get(name), isOutline) })),
-    width: scale * (isOutline ? width : (columns - 1) * STEP.x + CARD.width),
+    width: scale * (isOutline ? width : fullWidth),
     height: scale * (Math.max(0, ...[...at.values()].map((place) => place.y)) + CARD.height),
   };
 }
@@ -79,14 +84,14 @@ function outline(nodes, width) {
   );
 }
 
-function inColumns(trees) {
+function inColumns(trees, width) {
   const at = new Map();
   let row = 0;
   const put = (node) => {
     const rows = node.children.map(put);
     // In the middle of its replicas, but in sight together with the first ones.
-    const y = rows.length ? Math.min((rows[0] + rows.at(-1)) / 2, rows[0] + 3 * STEP.y) : row++ * STEP.y;
-    at.set(node.name, { x: node.depth * STEP.x, y, width: CARD.width });
+    const y = rows.length ? Math.min((rows[0] + rows.at(-1)) / 2, rows[0] + 3 * ROW) : row++ * ROW;
+    at.set(node.name, { x: node.depth * (width + GAP), y, width });
     return y;
   };
   trees.forEach(put);
