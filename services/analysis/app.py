@@ -131,7 +131,7 @@ class AnalysisApp:
         self._note_unavailable("consensus", problem)
 
     async def _take_recoveries(self, recoveries: Sequence[EndedRecovery], first: bool) -> None:
-        self._publish(self._analyst.take_recoveries(recoveries, self._clock()))
+        self._analyst.take_recoveries(recoveries)
         self._note_available("journal")
 
     async def _lose_recoveries(self, problem: str) -> None:

@@ -122,8 +122,6 @@ def ended_in(records: Iterable[consensus_pb2.RecoveryRecord]) -> Iterator[EndedR
 
 
 def _consequences(recovery: recovery_pb2.Recovery) -> Consequences:
-    if recovery.kind == recovery_pb2.RECOVERY_KIND_RECONNECT:
-        return Consequences.RECONNECTED  # Even a failed one may have restarted replication on some replicas.
     if recovery.state not in _SUCCEEDED:
         return Consequences.OTHER
     return _CONSEQUENCES.get(recovery.kind, Consequences.OTHER)

@@ -160,7 +160,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         instance_type=_type_to_proto(finding.instance_type),
         replicas_downtimed=finding.replicas_downtimed,
         skippable=finding.skippable,
-        graced=finding.graced,
+        connection_test_time=time_to_proto(finding.connection_test_time),
         sources=[_endpoint(key) for key in finding.sources],
         emergencies=[_emergency_to_proto(action) for action in finding.kind.consequence.emergency],
         recovery=_recovery_to_proto(finding.kind.consequence.recovery),

@@ -120,9 +120,8 @@ def _memories(memory: pb.AnalysisMemory, file: SnapshotFile) -> Iterator[Instanc
         instance = file.snapshot.instances.get(key)
         if instance is None:
             raise file.error((*path, "instance"), f"{key} is not among the instances")
-        for name in ("suspect_time", "restart_time"):
-            for place, problem in wrong_time(entry, name, path):
-                raise file.error(place, problem)
+        for place, problem in wrong_time(entry, "suspect_time", path):
+            raise file.error(place, problem)
         position = BinlogPosition(entry.suspected_position.file, entry.suspected_position.position)
         if entry.HasField("suspect_time") and instance.binlog_position is None:
             problem = f"{key} has no binlog_position, so its position since then is unknown"
@@ -131,7 +130,6 @@ def _memories(memory: pb.AnalysisMemory, file: SnapshotFile) -> Iterator[Instanc
             key,
             position if entry.HasField("suspected_position") else instance.binlog_position,
             time_from_proto(entry.suspect_time) if entry.HasField("suspect_time") else None,
-            time_from_proto(entry.restart_time) if entry.HasField("restart_time") else None,
             pseudo_gtid=entry.pseudo_gtid,
         )
 
@@ -311,7 +309,6 @@ def _as_json(finding: Finding) -> str:
         "emergencies": [action.name for action in finding.kind.consequence.emergency],
         "downtimed": finding.downtimed,
         "replicas_downtimed": finding.replicas_downtimed,
-        "graced": finding.graced,
         "counts": asdict(finding.counts),
         "replicas": [str(key) for key in finding.replicas],
     }

@@ -114,7 +114,7 @@ class DiscoverySettings(MysqlAccess):
     burst_length: Duration = timedelta(seconds=2)
     """Maximum duration of a burst."""
     hung_burst_length: Duration = timedelta(seconds=15)
-    """Maximum duration of a burst while the suspect does not respond and replicas still report a connection to it."""
+    """Maximum duration of a burst while a suspect with replicas does not respond."""
     burst_limit: Annotated[int, Field(ge=1)] = 32
     """Maximum number of concurrent bursts. Further suspicions are queued, primaries first, and a burst on a primary
     preempts one on a replica."""

@@ -1,7 +1,7 @@
 """Turns topology events into changes of findings. A state machine without I/O.
 
 State: the topology, facts from earlier probes, and the current findings. Transitions: an event from discovery, or the
-end of a downtime or grace period. Invariants: each instance has at most one finding; findings change only with
+end of a downtime or timeout. Invariants: each instance has at most one finding; findings change only with
 evidence from discovery (if discovery is silent, only the age of the evidence changes); `revision` grows with every
 change; a full re-evaluation would produce the same findings.
 """
@@ -13,6 +13,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
+from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.changelog import Changelog
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
@@ -33,7 +34,7 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.notices import Reviewer, reported_notices
 from services.analysis.core.outages import LostCenter, lost_among
-from services.analysis.core.registry import Consequences, EndedRecovery, RegistryView, limits_under, limits_with_policy
+from services.analysis.core.registry import EndedRecovery, RegistryView, limits_under, limits_with_policy
 from services.analysis.core.rules import judge, trace, trace_warnings, warn
 from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
 from services.analysis.core.view import TopologyView
@@ -56,6 +57,7 @@ class Analyst:
     def __init__(self, limits: AnalysisLimits, peers: PeerVerdicts | None = None) -> None:
         self._own_limits = self._limits = limits
         self._cluster_limits: dict[str, AnalysisLimits] = {}
+        self._instance_policies: dict[InstanceKey, registry_pb2.Policy] = {}
         self._peers = peers or PeerVerdicts()
         self._registry_view = RegistryView()
         self.verdicts = Verdicts()
@@ -69,7 +71,7 @@ class Analyst:
         self._findings: dict[InstanceKey, Finding] = {}
         self._reviewer = Reviewer(self._view, self._registry_view, self._peers, self.verdicts)
         self._downtime_ends: dict[InstanceKey, datetime] = {}
-        self._grace_ends: dict[InstanceKey, datetime] = {}
+        self._timeout_ends: dict[InstanceKey, datetime] = {}
         self._wait_ends: dict[InstanceKey, datetime] = {}
         self.revision = 0
         self.synced = False
@@ -110,9 +112,9 @@ class Analyst:
         return self._judge(touched, now)
 
     def tick(self, now: datetime) -> FindingChanges | None:
-        """Evaluate the instances again whose downtime, grace period or waiting time has ended."""
+        """Evaluate the instances again whose downtime, timeout or waiting time has ended."""
         touched = self._within(self._registry_view.due(now))
-        for ends in (self._downtime_ends, self._grace_ends, self._wait_ends):
+        for ends in (self._downtime_ends, self._timeout_ends, self._wait_ends):
             for key in [key for key, end in ends.items() if end <= now]:
                 del ends[key]
                 touched.add(key)
@@ -123,7 +125,7 @@ class Analyst:
     def next_tick(self) -> datetime | None:
         """Return when `tick` must be called next; None if no finding depends on time."""
         boundary = self._registry_view.next_moment()
-        ends = (self._downtime_ends, self._grace_ends, self._wait_ends)
+        ends = (self._downtime_ends, self._timeout_ends, self._wait_ends)
         moments = (moment for deadlines in ends for moment in deadlines.values())
         return min((*moments, *(() if boundary is None else (boundary,))), default=None)
 
@@ -148,6 +150,9 @@ class Analyst:
             for scope, policy in registry.policies.items()
             if scope.cluster_id and (overridden := limits_with_policy(limits, policy)) != limits
         }
+        instance_policies = {scope.instance: policy for scope, policy in registry.policies.items() if scope.instance}
+        touched |= instance_policies.keys() | self._instance_policies.keys()
+        self._instance_policies = instance_policies
         if (limits, cluster_limits) != (self._limits, self._cluster_limits):
             self._limits, self._cluster_limits = limits, cluster_limits
             touched = set(self._view.instances)
@@ -185,16 +190,10 @@ class Analyst:
             if memory.suspected_position is not None and memory.suspect_time is not None:
                 self._memory.suspect_since(memory.instance, memory.suspected_position, memory.suspect_time)
             self._memory.note_pseudo_gtid(memory.instance, present=memory.pseudo_gtid)
-            if memory.restart_time is not None:
-                self._note_restart(memory.instance, memory.restart_time)
         return self._judge(touched, now)
 
-    def take_recoveries(self, recoveries: Sequence[EndedRecovery], now: datetime) -> FindingChanges | None:
+    def take_recoveries(self, recoveries: Sequence[EndedRecovery]) -> None:
         self._reviewer.take_recoveries(recoveries)
-        restarts = [recovery for recovery in recoveries if recovery.consequences is Consequences.RECONNECTED]
-        for recovery in restarts:
-            self._note_restart(recovery.failed, recovery.close_time)
-        return self._judge([recovery.failed for recovery in restarts if recovery.failed in self._findings], now)
 
     @property
     def clusters_due(self) -> int:
@@ -228,11 +227,6 @@ class Analyst:
         return {
             key: finding.kind for key, finding in self._findings.items() if finding.kind is not FindingKind.NO_PROBLEM
         }
-
-    def _note_restart(self, key: InstanceKey, time: datetime) -> None:
-        self._memory.note_restart(key, time)
-        end = time + self._limits.grace
-        self._grace_ends[key] = max(end, self._grace_ends.get(key, end))
 
     def known(self) -> tuple[InstanceKey, ...]:
         """Return all instances that have a reading or a finding, in the order of their endpoints."""
@@ -361,6 +355,8 @@ class Analyst:
         subject = self._registry_view.on(instance, now)
         replaced = self._view.is_replaced(instance)
         limits = self._cluster_limits.get(instance.cluster_id, self._limits)
+        if policy := self._instance_policies.get(instance.key):
+            limits = limits_with_policy(limits, policy)
         instance_facts = circumstances_of(subject, replicas, self._memory, limits, now, replaced=replaced)
         warnings = warn(instance_facts)
         if replaced:  # It should be read-only.
@@ -436,9 +432,11 @@ class Analyst:
         self.changelog.forget(key)
         self.verdicts.drop(key)
         self._downtime_ends.pop(key, None)
-        self._grace_ends.pop(key, None)
+        self._timeout_ends.pop(key, None)
 
     def _remember(self, instance: Instance, verdict: Verdict) -> None:
+        if next_time := verdict.instance_facts.timeout.next_time:
+            self._timeout_ends[instance.key] = next_time
         if verdict.kind in _LOCKS:
             self._memory.suspect_position(instance)
         else:
@@ -455,6 +453,7 @@ class Analyst:
             detect_time, evidence_time = None, newest_evidence(instance, replicas)
         else:
             detect_time, evidence_time = now, newest_evidence(instance, replicas)
+        may_test = kind.unreachable and seen.read_before and not self._peers.any_reaches(instance.key)
         skipped = {suppression.name for suppression in why_skipped(verdict)}
         obstacles = {suppression.name for suppression in why_not_actionable(verdict)}
         return Finding(
@@ -471,7 +470,7 @@ class Analyst:
             actionable=kind.actionable and not obstacles,
             downtimed="downtime" in skipped,
             replicas_downtimed="replicas_downtime" in skipped,
-            graced=obstacles == {"grace"},
+            connection_test_time=seen.timeout.test_time if may_test else None,
             sources=seen.sources,
             counts=seen.counts,
             replicas=tuple(replica.key for replica in replicas),

@@ -120,6 +120,8 @@ def describe(kind: FindingKind, warnings: Sequence[StructureWarning], instance_f
     sentence = _SENTENCES[kind].format(**facts)
     if kind is FindingKind.NO_PROBLEM and warnings:
         sentence = "{it} works".format(**facts)
+    if instance_facts.timeout.waits_for and kind.unreachable and not instance_facts.counts.replicating:
+        sentence = f"{instance_facts.instance} does not respond, and {instance_facts.timeout.waits_for} has not ended"
     if instance_facts.replaced and kind is not FindingKind.NO_PROBLEM:
         sentence += _REPLACED + (
             ", but its replicas do not replicate from that server yet" if instance_facts.counts.replicas else ""
@@ -152,7 +154,7 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
 
 _K: Final = FindingKind
 _CUT_OFF: Final = "restore the network path to it, if only this node cannot reach it"
-_PROVEN: Final = f"wait: when none of its replicas reaches it any longer, it counts as dead; or {_CUT_OFF}"
+_PROVEN: Final = f"wait: when no replica reaches it after the failure timeout, it counts as dead; or {_CUT_OFF}"
 _RECONNECTED: Final = (
     "wait: recovery restarts the IO threads of its replicas, and if none can reconnect, it counts as dead; "
     f"or {_CUT_OFF}"

@@ -195,6 +195,11 @@ class PeerVerdicts:
         own = Observer(self._node, ObserverStanding.AGREES, kind.orchestrator_code, since)
         return (own, *(_observer(self._peers[peer], key, kind) for peer in sorted(self._peers)))
 
+    def any_reaches(self, key: InstanceKey) -> bool:
+        """Return whether an instance responds to another node."""
+        kinds = (peer.verdicts[key][0] for peer in self._peers.values() if peer.heard and key in peer.verdicts)
+        return any(not kind.unreachable and not kind.name.startswith("DEAD_") for kind in kinds)
+
     def differing(self, key: InstanceKey, kind: FindingKind, since: datetime, now: datetime) -> tuple[Observer, ...]:
         """Return this node and the nodes that have disagreed with it for a while; empty if there are none.
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.analysis.core.failure_timeout import NOT_WAITING, FailureTimeout, failure_timeout_of
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.replica import (
@@ -88,7 +89,6 @@ class InstanceFacts:
         rejected: Replicas whose logins it currently rejects, which proves that it is alive.
         standstill: How long its binary log position is known to be unchanged while a lock is suspected.
         replaced: Another server is the published primary in its place.
-        restarted: Replication on its replicas was restarted so recently that it may still affect their state.
     """
 
     instance: InstanceKey
@@ -114,14 +114,14 @@ class InstanceFacts:
     standstill: timedelta | None = None
     downtimed: bool = False
     in_maintenance: bool = False
-    restarted: bool = False
+    timeout: FailureTimeout = NOT_WAITING
     replaced: bool = False
     limits: AnalysisLimits = field(default_factory=AnalysisLimits)
 
     @property
-    def reached_by_replica(self) -> bool:
-        """Whether a replica receives from it or is rejected by it."""
-        return self.counts.replicating > 0 or bool(self.rejected)
+    def may_be_alive(self) -> bool:
+        """Whether a replica receives from it or is rejected by it, or it is still waited for."""
+        return self.counts.replicating > 0 or bool(self.rejected or self.timeout.waits_for)
 
     @property
     def stale_position(self) -> bool:
@@ -164,7 +164,7 @@ def circumstances_of(
 
     Args:
         replicas: Its direct replicas, regardless of the state of their threads.
-        now: Used only to determine which downtimes and grace periods have ended.
+        now: Used only to determine which downtimes and timeouts have ended.
         replaced: Another server is the published primary of its cluster.
     """
     # If this node has not probed the server for a long time, that is not a failure of the server.
@@ -201,7 +201,7 @@ def circumstances_of(
         standstill=memory.standstill(subject),
         downtimed=in_downtime(subject, now),
         in_maintenance=subject.maintenance is not None,
-        restarted=memory.restarted_within(subject.key, limits.grace, now),
+        timeout=NOT_WAITING if answers else failure_timeout_of(subject, replicas, memory, limits, now),
         replaced=replaced and (is_primary(subject) or co_primary),  # A replica has another primary, but no successor.
         limits=limits,
     )

@@ -60,6 +60,11 @@ class FindingKind(enum.Enum):
         return self.value
 
     @property
+    def unreachable(self) -> bool:
+        """Whether the server does not respond, and does not count as dead."""
+        return self.name.startswith("UNREACHABLE_")
+
+    @property
     def consequence(self) -> Consequence:
         return CONSEQUENCES.get(self, _NOTHING)
 
@@ -117,14 +122,12 @@ class Consequence:
         recovery: Its type of recovery; None if it is not actionable.
         registered: The detection is recorded and detection hooks run.
         emergency: Probes and restarts of replication that provide better evidence.
-        graced: Not actionable during the grace period after a restart of replication on its replicas.
         about_replicas: Skipped when every direct replica is in downtime.
     """
 
     recovery: RecoveryClass | None = None
     registered: bool = False
     emergency: tuple[Emergency, ...] = ()
-    graced: bool = False
     about_replicas: bool = False
 
     @property
@@ -138,13 +141,13 @@ _R: Final = RecoveryClass
 _E: Final = Emergency
 
 CONSEQUENCES: Final[Mapping[FindingKind, Consequence]] = {
-    _K.DEAD_PRIMARY: Consequence(_R.DEAD_PRIMARY, registered=True, graced=True),
+    _K.DEAD_PRIMARY: Consequence(_R.DEAD_PRIMARY, registered=True),
     # orchestrator probes the source here, but a primary has none: its replicas provide evidence instead.
     _K.DEAD_PRIMARY_AND_REPLICAS: Consequence(registered=True, emergency=(_E.READ_INSTANCE, _E.READ_REPLICAS)),
-    _K.DEAD_PRIMARY_AND_SOME_REPLICAS: Consequence(_R.DEAD_PRIMARY, registered=True, graced=True),
+    _K.DEAD_PRIMARY_AND_SOME_REPLICAS: Consequence(_R.DEAD_PRIMARY, registered=True),
     _K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: Consequence(registered=True, emergency=(_E.RESTART_REPLICATION,)),
     _K.UNREACHABLE_PRIMARY: Consequence(registered=True, emergency=(_E.READ_INSTANCE, _E.READ_REPLICAS)),
-    _K.LOCKED_SEMI_SYNC_PRIMARY: Consequence(_R.LOCKED_SEMI_SYNC, registered=True, graced=True),
+    _K.LOCKED_SEMI_SYNC_PRIMARY: Consequence(_R.LOCKED_SEMI_SYNC, registered=True),
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: Consequence(emergency=(_E.READ_INSTANCE, _E.NOTE_POSITION)),
     _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: Consequence(_R.TOO_MANY_SEMI_SYNC, registered=True),
     _K.READ_ONLY_PRIMARY: Consequence(_R.READ_ONLY_PRIMARY, registered=True),
@@ -159,19 +162,17 @@ CONSEQUENCES: Final[Mapping[FindingKind, Consequence]] = {
     _K.DEAD_CO_PRIMARY_AND_SOME_REPLICAS: Consequence(_R.DEAD_CO_PRIMARY, registered=True),
     _K.ALL_CO_PRIMARY_REPLICAS_NOT_REPLICATING: Consequence(about_replicas=True),
     _K.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA_FAILING_TO_CONNECT: Consequence(
-        _R.DEAD_INTERMEDIATE, registered=True, graced=True, about_replicas=True
+        _R.DEAD_INTERMEDIATE, registered=True, about_replicas=True
     ),
     _K.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA: Consequence(about_replicas=True),
-    _K.DEAD_INTERMEDIATE: Consequence(_R.DEAD_INTERMEDIATE, registered=True, graced=True),
-    _K.DEAD_INTERMEDIATE_AND_SOME_REPLICAS: Consequence(
-        _R.DEAD_INTERMEDIATE, registered=True, graced=True, about_replicas=True
-    ),
+    _K.DEAD_INTERMEDIATE: Consequence(_R.DEAD_INTERMEDIATE, registered=True),
+    _K.DEAD_INTERMEDIATE_AND_SOME_REPLICAS: Consequence(_R.DEAD_INTERMEDIATE, registered=True, about_replicas=True),
     _K.DEAD_INTERMEDIATE_AND_REPLICAS: Consequence(registered=True, about_replicas=True),
     _K.UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS: Consequence(
         registered=True, emergency=(_E.RESTART_REPLICATION,)
     ),
     _K.ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD: Consequence(
-        _R.DEAD_INTERMEDIATE, registered=True, graced=True, about_replicas=True
+        _R.DEAD_INTERMEDIATE, registered=True, about_replicas=True
     ),
     _K.ALL_INTERMEDIATE_REPLICAS_NOT_REPLICATING: Consequence(about_replicas=True),
     _K.FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY: Consequence(emergency=(_E.READ_SOURCE,)),

@@ -1,7 +1,7 @@
 """Remembers facts from earlier probes, for verdicts that need more than the last probe.
 
 There are three such facts: how long a channel has received nothing, how long a binary log position has not changed, and
-when replication was last restarted on the replicas of an instance. The first two durations end with the newest *probe
+how long a restarted IO thread has been without a connection. These durations end with the newest *probe
 of that server*, not with the current time: without a probe, it is unknown whether anything has changed.
 """
 
@@ -38,6 +38,14 @@ class _Connection:
     connected_time: datetime
 
 
+@dataclass(frozen=True, slots=True)
+class _Interruption:
+    """A channel whose connection has ended without an error, as in a restart of its IO thread."""
+
+    begin_time: datetime
+    io_state: _Since
+
+
 def _received(channel: ReplicationChannel) -> Hashable:
     """Return a value that changes with every received event, even within a transaction."""
     return (channel.source, channel.read_position, channel.received_gtid_set)
@@ -49,7 +57,7 @@ class Memory:
     def __init__(self) -> None:
         self._connected: dict[InstanceKey, dict[str, _Connection]] = {}
         self._suspected: dict[InstanceKey, _Since] = {}
-        self._restarts: dict[InstanceKey, datetime] = {}
+        self._interrupted: dict[InstanceKey, dict[str, _Interruption]] = {}
         self._pseudo_gtid: set[InstanceKey] = set()
 
     def note(self, instance: Instance) -> None:
@@ -63,15 +71,44 @@ class Memory:
             for channel in instance.channels
             if channel.io_state is ThreadState.ON
         }
+        if before.keys() != after.keys() or instance.key in self._interrupted:
+            self._note_interruptions(instance, seen)
         if after:
             self._connected[instance.key] = after
         else:
             self._connected.pop(instance.key, None)
 
+    def _note_interruptions(self, replica: Instance, seen: datetime) -> None:
+        before = self._interrupted.pop(replica.key, {})
+        for channel in replica.channels:
+            if channel.io_state is ThreadState.ON or channel.io_errno:
+                continue
+            if known := before.get(channel.name):
+                interruption = _Interruption(known.begin_time, _first_seen(known.io_state, channel.io_state, seen))
+            elif channel.name in self._connected.get(replica.key, ()):
+                interruption = _Interruption(seen, _Since(channel.io_state, seen))
+            else:
+                continue
+            self._interrupted.setdefault(replica.key, {})[channel.name] = interruption
+
+    def reconnecting_for(self, replica: Instance, channel: ReplicationChannel, after: datetime) -> timedelta | None:
+        """Return how long an IO thread that was stopped after a time has had its state; None: it has a result."""
+        interruption, seen = self._interrupted.get(replica.key, {}).get(channel.name), replica.reading.last_seen_time
+        if interruption is None or seen is None or interruption.begin_time < after:
+            return None
+        return seen - interruption.io_state.time
+
+    def idle_for(self, replica: Instance, channel: ReplicationChannel) -> timedelta:
+        """Return how long a connected channel has shown no sign of its source, whether or not one was due."""
+        connection, seen = self._connected.get(replica.key, {}).get(channel.name), replica.reading.last_seen_time
+        if connection is None or seen is None:
+            return timedelta()
+        return seen - max(connection.received.time, channel.last_heartbeat_time or connection.received.time)
+
     def forget(self, key: InstanceKey) -> None:
         self._connected.pop(key, None)
         self._suspected.pop(key, None)
-        self._restarts.pop(key, None)
+        self._interrupted.pop(key, None)
         self._pseudo_gtid.discard(key)
 
     def silence(self, replica: Instance, channel: ReplicationChannel) -> timedelta | None:
@@ -113,15 +150,6 @@ class Memory:
     def suspect_since(self, key: InstanceKey, position: BinlogPosition, seen: datetime) -> None:
         """Restore a suspected position from another memory."""
         self._suspected[key] = _Since(position, seen)
-
-    def note_restart(self, key: InstanceKey, time: datetime) -> None:
-        """Record that replication was restarted on the replicas of an instance; the latest time counts."""
-        self._restarts[key] = max(time, self._restarts.get(key, time))
-
-    def restarted_within(self, key: InstanceKey, grace: timedelta, now: datetime) -> bool:
-        """Return whether replication was restarted on the replicas of the instance less than `grace` ago."""
-        restart = self._restarts.get(key)
-        return restart is not None and now < restart + grace
 
     def note_pseudo_gtid(self, key: InstanceKey, *, present: bool) -> None:
         if present:

@@ -15,6 +15,7 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.shared.registry.observers import Observation
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -86,7 +87,6 @@ class AnalysisLimits:
             None = `lag`.
         reduce: Healthy instances without replicas are not analysed.
         ignored_hosts: Regular expressions; instances whose host name matches one of them are never reported.
-        grace: How long a restart of replication may affect the state of replicas.
     """
 
     lag: timedelta = timedelta(seconds=10)
@@ -95,7 +95,7 @@ class AnalysisLimits:
     recover_read_only_primary: bool = False
     reduce: bool = True
     ignored_hosts: tuple[str, ...] = ()
-    grace: timedelta = timedelta(seconds=5)
+    failure_timeout: timedelta = Policy().failure_timeout
 
     @property
     def standstill(self) -> timedelta:
@@ -130,7 +130,7 @@ class Finding:
     actionable: bool = False
     downtimed: bool = False
     replicas_downtimed: bool = False
-    graced: bool = False
+    connection_test_time: datetime | None = None
     sources: tuple[InstanceKey, ...] = ()
     counts: ReplicaCounts = field(default_factory=ReplicaCounts)
     replicas: tuple[InstanceKey, ...] = ()
@@ -174,7 +174,6 @@ class InstanceMemory:
     instance: InstanceKey
     suspected_position: BinlogPosition | None = None
     suspect_time: datetime | None = None
-    restart_time: datetime | None = None
     pseudo_gtid: bool = False
 
 

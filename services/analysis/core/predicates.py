@@ -70,7 +70,8 @@ def _replicating(c: InstanceFacts) -> str:
 
 def _reaching(c: InstanceFacts) -> str:
     rejected = f"; it rejects the logins of {', '.join(map(str, c.rejected))}" if c.rejected else ""
-    return _replicating(c) + rejected
+    waiting = f"; {c.timeout.waits_for} has not ended" if c.timeout.waits_for and not c.counts.replicating else ""
+    return _replicating(c) + rejected + waiting
 
 
 def _failing(c: InstanceFacts) -> str:
@@ -176,8 +177,8 @@ SOME_VALID: Final = Condition(
 
 NONE_REPLICATING: Final = Condition("no replica replicates", lambda c: c.counts.replicating == 0, _replicating)
 ANY_REPLICATING: Final = Condition("a replica replicates", lambda c: c.counts.replicating > 0, _replicating)
-NONE_REACHING: Final = Condition("no replica reaches it", lambda c: not c.reached_by_replica, _reaching)
-ANY_REACHING: Final = Condition("a replica reaches it", lambda c: c.reached_by_replica, _reaching)
+PRESUMED_DEAD: Final = Condition("no replica reaches it after the timeout", lambda c: not c.may_be_alive, _reaching)
+MAY_BE_ALIVE: Final = Condition("a replica reaches it, or the timeout runs", lambda c: c.may_be_alive, _reaching)
 ANY_FAILING_TO_CONNECT: Final = Condition(
     "a replica cannot connect to it",
     lambda c: c.counts.failing_to_connect > 0,

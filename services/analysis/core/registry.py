@@ -94,9 +94,9 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
 
 
 def limits_with_policy(limits: AnalysisLimits, policy: pb.Policy) -> AnalysisLimits:
-    """Return limits with those switches of a policy that enable a finding as well as its recovery."""
-    switches = ("enforce_exact_semi_sync_replicas", "recover_read_only_primary")
-    return replace(limits, **{name: value for name, value in values_of(policy).items() if name in switches})
+    """Return limits with those values of a policy on which findings depend."""
+    names = ("failure_timeout", "enforce_exact_semi_sync_replicas", "recover_read_only_primary")
+    return replace(limits, **{name: value for name, value in values_of(policy).items() if name in names})
 
 
 class Consequences(enum.Enum):
@@ -108,8 +108,6 @@ class Consequences(enum.Enum):
     """It returned as a former primary and was set read-only."""
     REJOINED = "rejoined"
     """It replicates from the current primary again."""
-    RECONNECTED = "reconnected"
-    """Replication was restarted on its replicas."""
     OTHER = "other"
 
 

@@ -47,24 +47,24 @@ _SEMI_SYNC: Final = (when.IS_PRIMARY, when.SEMI_SYNC_ENABLED, when.SEMI_SYNC_WOR
 
 PRIMARY_RULES: Final[tuple[Rule, ...]] = (
     Rule(FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS, (*_SILENT, when.NO_REPLICAS)),
-    Rule(FindingKind.DEAD_PRIMARY, (*_SILENT, when.ALL_VALID, when.NONE_REACHING)),
+    Rule(FindingKind.DEAD_PRIMARY, (*_SILENT, when.ALL_VALID, when.PRESUMED_DEAD)),
     Rule(
         FindingKind.DEAD_PRIMARY_AND_REPLICAS,
-        (*_SILENT, when.HAS_REPLICAS, when.NONE_VALID, when.NONE_REACHING),
+        (*_SILENT, when.HAS_REPLICAS, when.NONE_VALID, when.PRESUMED_DEAD),
     ),
-    Rule(FindingKind.DEAD_PRIMARY_AND_SOME_REPLICAS, (*_SILENT, when.SOME_VALID, when.NONE_REACHING)),
+    Rule(FindingKind.DEAD_PRIMARY_AND_SOME_REPLICAS, (*_SILENT, when.SOME_VALID, when.PRESUMED_DEAD)),
     Rule(
         FindingKind.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS,
         (*_SILENT, when.ALL_LAGGING, when.NOT_ALL_DELAYED, when.ANY_REPLICATING),
     ),
     Rule(
         FindingKind.UNREACHABLE_PRIMARY,
-        (*_SILENT, when.ANSWERED_NOTHING, when.ANY_VALID, when.ANY_REACHING),
+        (*_SILENT, when.ANSWERED_NOTHING, when.ANY_VALID, when.MAY_BE_ALIVE),
     ),
     # A partly successful probe may be a temporary problem, unless a replica cannot connect either.
     Rule(
         FindingKind.UNREACHABLE_PRIMARY,
-        (*_SILENT, when.ANSWERED_PARTLY, when.ANY_FAILING_TO_CONNECT, when.ANY_VALID, when.ANY_REACHING),
+        (*_SILENT, when.ANSWERED_PARTLY, when.ANY_FAILING_TO_CONNECT, when.ANY_VALID, when.MAY_BE_ALIVE),
     ),
     # The semi-synchronous rules do not require that the primary responds: a locked one may not.
     Rule(FindingKind.LOCKED_SEMI_SYNC_PRIMARY, (*_SEMI_SYNC, when.TOO_FEW_CLIENTS, when.STANDS_STILL)),
@@ -97,15 +97,15 @@ _SILENT_CO: Final = (when.IS_CO_PRIMARY, when.DOES_NOT_ANSWER)
 CO_PRIMARY_RULES: Final[tuple[Rule, ...]] = (
     Rule(
         FindingKind.DEAD_CO_PRIMARY,
-        (*_SILENT_CO, when.HAS_REPLICAS, when.ALL_VALID, when.NONE_REACHING),
+        (*_SILENT_CO, when.HAS_REPLICAS, when.ALL_VALID, when.PRESUMED_DEAD),
     ),
     Rule(
         FindingKind.DEAD_CO_PRIMARY_AND_SOME_REPLICAS,
-        (*_SILENT_CO, when.HAS_REPLICAS, when.SOME_VALID, when.NONE_REACHING),
+        (*_SILENT_CO, when.HAS_REPLICAS, when.SOME_VALID, when.PRESUMED_DEAD),
     ),
     Rule(
         FindingKind.UNREACHABLE_CO_PRIMARY,
-        (*_SILENT_CO, when.ANSWERED_NOTHING, when.ANY_VALID, when.ANY_REACHING),
+        (*_SILENT_CO, when.ANSWERED_NOTHING, when.ANY_VALID, when.MAY_BE_ALIVE),
     ),
     Rule(
         FindingKind.ALL_CO_PRIMARY_REPLICAS_NOT_REPLICATING,
@@ -125,20 +125,20 @@ INTERMEDIATE_RULES: Final[tuple[Rule, ...]] = (
             when.ONE_REPLICA,
             when.ALL_VALID,
             when.ONE_FAILING_TO_CONNECT,
-            when.NONE_REACHING,
+            when.PRESUMED_DEAD,
         ),
     ),
     Rule(
         FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA,
-        (*_SILENT_REPLICA, when.ONE_REPLICA, when.ALL_VALID, when.NONE_REACHING),
+        (*_SILENT_REPLICA, when.ONE_REPLICA, when.ALL_VALID, when.PRESUMED_DEAD),
     ),
     Rule(
         FindingKind.DEAD_INTERMEDIATE,
-        (*_SILENT_REPLICA, when.SEVERAL_REPLICAS, when.ALL_VALID, when.NONE_REACHING),
+        (*_SILENT_REPLICA, when.SEVERAL_REPLICAS, when.ALL_VALID, when.PRESUMED_DEAD),
     ),
     Rule(
         FindingKind.DEAD_INTERMEDIATE_AND_SOME_REPLICAS,
-        (*_SILENT_REPLICA, when.SOME_VALID, when.NONE_REACHING),
+        (*_SILENT_REPLICA, when.SOME_VALID, when.PRESUMED_DEAD),
     ),
     Rule(FindingKind.DEAD_INTERMEDIATE_AND_REPLICAS, (*_SILENT_REPLICA, when.HAS_REPLICAS, when.NONE_VALID)),
     Rule(
@@ -147,7 +147,7 @@ INTERMEDIATE_RULES: Final[tuple[Rule, ...]] = (
     ),
     Rule(
         FindingKind.UNREACHABLE_INTERMEDIATE,
-        (*_SILENT_REPLICA, when.ANSWERED_NOTHING, when.ANY_VALID, when.ANY_REACHING),
+        (*_SILENT_REPLICA, when.ANSWERED_NOTHING, when.ANY_VALID, when.MAY_BE_ALIVE),
     ),
     Rule(
         FindingKind.ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD,

@@ -61,6 +61,3 @@ def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
     if not facts.read_before:
         remedy = "wait for a successful probe, or recover it by hand"
         yield Suppression("never_read", "it was never read: its role is not known", remedy)
-    if kind.consequence.graced and facts.restarted:
-        reason = f"the replication of its replicas was restarted less than {facts.limits.grace.total_seconds():g} s ago"
-        yield Suppression("grace", reason, "wait until the grace period ends")

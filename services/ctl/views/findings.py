@@ -224,7 +224,6 @@ def _marks(finding: analysis_pb2.Finding) -> list[str]:
         "may be temporary": finding.pending,
         "in downtime": finding.downtimed,
         "all replicas in downtime": finding.replicas_downtimed,
-        "grace period: its replicas were just reconnected": finding.graced,
     }
     words = [word for word, holds in marks.items() if holds]
     if finding.recent_change_count >= FLAPS:

@@ -38,11 +38,14 @@ def after_success(
     )
 
 
-def after_failure(reading: Reading, now: datetime, failure: ProbeFailure, limits: Limits) -> Reading:
-    """Return the reading after a probe that failed now."""
+def after_failure(
+    reading: Reading, now: datetime, failure: ProbeFailure, limits: Limits, elapsed: timedelta = timedelta()
+) -> Reading:
+    """Return the reading after a probe that failed now, after it had run for `elapsed`."""
     failed = altered(
         reading,
         last_checked_time=_after(now, reading.last_seen_time),
+        first_missed_time=min(reading.first_missed_time or now, now - elapsed),
         partial_success=failure.partial,
         error_number=failure.number,
         error=failure.problem,
@@ -57,7 +60,9 @@ def after_failure(reading: Reading, now: datetime, failure: ProbeFailure, limits
 def while_hanging(reading: Reading, now: datetime, limits: Limits) -> Reading:
     """Return the reading while a probe has been hanging for a second."""
     attempted = _not_before(now, reading.last_attempted_check_time)
-    hanging = altered(reading, last_attempted_check_time=attempted, outdated=False)
+    hanging = altered(
+        reading, last_attempted_check_time=attempted, first_missed_time=reading.first_missed_time or now, outdated=False
+    )
     return altered(hanging, last_check_valid=is_valid(hanging, limits))
 
 

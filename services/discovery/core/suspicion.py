@@ -6,13 +6,14 @@ observer. The burst ends when
 
 - the subject responds to a probe that started after the suspicion: it has not failed; or
 - the subject refuses connections, and no responding replica still receives from it: it has failed; or
-- the time is up. While the subject hangs, or only this node cannot reach it, its replicas are probed for longer: at the
-  longest pause, and at the moment when their silence exceeds the heartbeat limit, which decides the verdict.
+- the time is up. It is longer while a subject with replicas is silent, so that its return within the failure timeout is
+  noticed at once. Replicas are also probed at the moment when their silence exceeds the heartbeat limit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import errno
+from collections.abc import Collection
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -114,8 +115,6 @@ _MS: Final = timedelta(milliseconds=1)
 SETTLED_WAIT_MS: Final = 100
 """Pause for a target that provides no further evidence."""
 
-_REFUSALS: Final = frozenset({FailureKind.UNREACHABLE, FailureKind.LOST})
-
 
 class Burst:
     """The state of one burst."""
@@ -126,7 +125,7 @@ class Burst:
         Args:
             started_ns: The current boot time; only probes that started later count.
             length_ns: Maximum duration.
-            hung_length_ns: Maximum duration while the subject fails and replicas still receive from it; not shorter.
+            hung_length_ns: Maximum duration while the subject fails and has replicas; not shorter.
         """
         self.subject = subject
         self.started_ns = started_ns
@@ -147,7 +146,7 @@ class Burst:
         if result.key == self.subject:
             self._answered = isinstance(outcome, Instance)
             self._failed = not self._answered
-            self._refused = isinstance(outcome, ProbeFailure) and outcome.kind in _REFUSALS
+            self._refused = isinstance(outcome, ProbeFailure) and outcome.number == errno.ECONNREFUSED
             settled = self._answered or self._refused
         else:
             receiving = isinstance(outcome, Instance) and receives_from(outcome, self.subject)
@@ -169,7 +168,7 @@ class Burst:
         else:
             self._silence_ms.pop(result.key, None)
 
-    def is_over(self, now_ns: int, replicas: Iterable[InstanceKey]) -> bool:
+    def is_over(self, now_ns: int, replicas: Collection[InstanceKey]) -> bool:
         """Return whether the state of the subject is clear, or the time is up.
 
         Args:
@@ -178,7 +177,7 @@ class Burst:
         receiving = any(self._receiving.get(replica, True) for replica in replicas)
         if self._answered or (self._refused and not receiving):
             return True
-        return now_ns >= (self._hung_ends_ns if self._failed and receiving else self._ends_ns)
+        return now_ns >= (self._hung_ends_ns if self._failed and replicas else self._ends_ns)
 
     def wait_ms(self, target: InstanceKey, probed: int) -> int:
         """Return the pause before the next probe of a target, in milliseconds.

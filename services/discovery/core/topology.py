@@ -110,7 +110,7 @@ class Topology:
         key, now = result.key, result.finish_time
         old = self.instances.get(key, Instance(key))
         if isinstance(result.outcome, ProbeFailure):
-            reading = freshness.after_failure(old.reading, now, result.outcome, self._limits)
+            reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
         self._comparison.note_read(key, result.started_ns, result.finished_ns)
         self._read.pop(key, None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from typing import Final
 
 from services.discovery.convert import instance_to_bytes
@@ -88,7 +89,12 @@ class Session:
         self.key = key
         # Below the deadline of a probe (the read timeout), so that a statement that waits for a lock fails instead of
         # hanging.
-        self._settings = replace(settings, statement_limit=settings.read_timeout * 2 / 3, multi_statements=True)
+        self._settings = replace(
+            settings,
+            statement_limit=settings.read_timeout * 2 / 3,
+            multi_statements=True,
+            max_address_age=timedelta.max,  # The last lookup is as old as the connection, and probes only read.
+        )
         self._clock = clock
         self._columns = columns
         self._connection: MysqlConnection | None = None

@@ -108,7 +108,7 @@ def resume_replication(instance: Instance, source: InstanceKey) -> Operations:
 
 
 def reconnect(instance: Instance, source: InstanceKey) -> Operations:
-    """Return the operations that reconnect a replica to its source; its relay log is kept, except on MariaDB."""
+    """Return the operations that reconnect a replica to its source; see `why_not_reconnect`."""
     channel = _channel_name(instance, source)
     return StopReplica(Threads.IO, channel), StartReplica(Threads.IO, channel)
 

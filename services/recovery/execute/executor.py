@@ -41,7 +41,7 @@ from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
 from services.recovery.execute.queries import is_as_started, read_semi_sync, read_server, read_settings
 from services.recovery.execute.rejoin import attach, clone
-from services.recovery.execute.replicas import freeze, send_all
+from services.recovery.execute.replicas import freeze, reconnect, send_all
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import StepFailed, Work, describe, what_differs
@@ -85,7 +85,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.RESTORE: switchover.restore,
     StepKind.CHANGE: change,
     StepKind.UNDO: change,
-    StepKind.RECONNECT: send_all,
+    StepKind.RECONNECT: reconnect,
 }
 _ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2}
 _DEFAULT_ATTEMPTS: Final = 3

@@ -25,6 +25,7 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.replicate_from import changed_settings
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.applier import (
     await_position,
     end_waiting_appliers,
@@ -264,6 +265,15 @@ def _skipped_if_moved(work: Work[FreezeCommand]) -> StepResult | None:
     follows = ", ".join(map(str, state.sources)) or "no server"
     outcome = f"left unchanged: it now replicates from {follows}"
     return StepResult(work.number, StepState.SKIPPED, outcome, reading=state)
+
+
+def reconnect(work: AnyWork) -> StepResult:
+    """Restart the IO thread of a replica, unless that would delete its relay log."""
+    for operation in work.command.step.operations:
+        if risk := why_not_reconnect(work.read(), work.command.source):
+            return work.failed(risk)
+        work.send_all((operation,))
+    return work.done("its IO thread was restarted")
 
 
 def send_all(work: AnyWork) -> StepResult:

@@ -336,8 +336,7 @@ def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
         instance=key_from_proto(message.instance),
         kind=kind,
         orchestrator_code=message.orchestrator_code,
-        # A finding in its grace period is not actionable, but a gate blocks it here, which a request can bypass.
-        actionable=message.actionable or message.graced,
+        actionable=message.actionable,
         server_uuid=message.server_uuid,
         description=message.description,
         downtimed=message.downtimed,
@@ -346,6 +345,9 @@ def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
         calls_for_recovery=message.actionable or message.registered or bool(message.recovery),
         observation=Observation([_observer(observer) for observer in message.observers], message.observers_waiting),
         way_out=message.way_out,
+        connection_test_time=time_from_proto(message.connection_test_time)
+        if message.HasField("connection_test_time")
+        else None,
     )
 
 

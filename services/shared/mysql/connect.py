@@ -43,6 +43,7 @@ from services.shared.mysql.results import (
     TooManyRows,
     sparing,
 )
+from services.shared.mysql.tcp import ADDRESSES, open_socket
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -83,6 +84,7 @@ class ConnectionSettings:
         server_key: RSA public key of the servers, PEM; empty: not known.
         channels_may_request_keys: Replicas may request the RSA key of a new source, to send the channel's password.
         connect_timeout: Longest time to connect, and for each packet of the handshake.
+        max_address_age: How long the last address of a host is used while DNS is slow or unavailable.
         read_timeout: Longest wait for each packet of a response.
         write_timeout: Longest wait while sending a statement.
         program_name: Shown in `performance_schema.session_connect_attrs`.
@@ -105,6 +107,7 @@ class ConnectionSettings:
     read_timeout: timedelta = timedelta(seconds=1)
     write_timeout: timedelta = timedelta(seconds=1)
     program_name: str = "primacy"
+    max_address_age: timedelta = timedelta(minutes=3)
     statement_limit: timedelta | None = None
     server_defaults: bool = False
     multi_statements: bool = False
@@ -184,7 +187,8 @@ class MysqlConnection:
         """
         limit = self._settings.connect_timeout.total_seconds()
         try:
-            self._socket = socket.create_connection((self.key.host, self.key.port), limit)
+            addresses = ADDRESSES.resolve(self.key, limit, self._settings.max_address_age.total_seconds())
+            self._socket = open_socket(addresses, limit)
         except OSError as error:
             raise os_error(error, str(self.key)) from None
         with suppress(OSError):

@@ -73,6 +73,7 @@ class Policy:
     fence_required: bool = _field(False, "Promote only after the former primary was fenced.", "fence")
     min_observers: int | None = _field(None, "Number of nodes that must find a primary dead.", "observers")
     without_observers: WithoutObservers | None = _field(None, "What to do if fewer nodes do.", "without")
+    failure_timeout: timedelta = _field(timedelta(seconds=6), "How long a silent primary is waited for.")
     block_period: timedelta = _field(timedelta(hours=1), "Time after a promotion without another automatic one.")
     replica_wait: timedelta = _field(timedelta(seconds=60), "Wait for unreachable replicas that are ahead.")
     prevent_cross_data_center: bool = _field(False, "Never promote a replica in another data centre.")
@@ -112,6 +113,8 @@ FIELDS: Final = {declared.name: declared for declared in fields(Policy) if decla
 """The fields that operators set, by name."""
 _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "without_observers"}
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
+_SHORTEST_TIMEOUTS: Final = {"failure_timeout": timedelta(seconds=2)}
+"""Anything shorter would let a single slow probe decide."""
 _MAX_OBSERVERS: Final = 7
 _LONGEST_DOWNTIME: Final = timedelta(days=366)
 
@@ -163,7 +166,9 @@ def effective_policy(
 def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
     """Yield the name of each field whose value is invalid, with the reason."""
     for name, value in values_of(stored).items():
-        if isinstance(value, timedelta) and value <= timedelta() and (value or name != "replica_wait"):
+        if name in _SHORTEST_TIMEOUTS and not _SHORTEST_TIMEOUTS[name] <= value <= _LONGEST_DOWNTIME:
+            yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_LONGEST_DOWNTIME)}"
+        elif isinstance(value, timedelta) and value <= timedelta() and (value or name != "replica_wait"):
             yield name, "must be longer than 0"
     if stored.lost_downtime.ToTimedelta() > _LONGEST_DOWNTIME:
         yield "lost_downtime", f"must be at most {_LONGEST_DOWNTIME.days} days"

@@ -12,7 +12,6 @@ import grpc
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
-from primacy.recovery.v1 import recovery_pb2
 
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto
@@ -73,13 +72,6 @@ class FakeRegistry:
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.5):
                     yield await self.records.get()
-
-    def tell_of_restart(self) -> None:
-        """Tell that the replication of the primary's replicas was restarted just now."""
-        recovery = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_RECONNECT, failed=key_to_proto(PRIMARY))
-        record = consensus_pb2.RecoveryRecord(data=recovery.SerializeToString())
-        record.close_time.GetCurrentTime()
-        self.records.put_nowait(consensus_pb2.WatchRecordsResponse(changed=[record]))
 
     def say(self, **items: list[registry_pb2.RegistryItem]) -> None:
         """Tell of changed or removed items."""
@@ -149,10 +141,6 @@ async def test_a_finding_carries_what_the_other_node_sees_and_the_group_agreed_o
             registry.say(removed=[item])
             await eventually(lambda: downtimed(analysis, wanted=False), within=15)
 
-            registry.tell_of_restart()
-            await eventually(lambda: graced(analysis), within=4)
-            await eventually(lambda: graced(analysis, wanted=False), within=15)
-
             await other.stop()
             await eventually(lambda: sees("node2", pb.ObserverVerdict.STANDING_SILENT), within=15)
 
@@ -160,15 +148,6 @@ async def test_a_finding_carries_what_the_other_node_sees_and_the_group_agreed_o
 async def knows(analysis: Analysis) -> bool:
     """Return whether it has a topology; it fails while it has none."""
     return await findings(analysis) == []
-
-
-async def graced(analysis: Analysis, *, wanted: bool = True) -> bool:
-    """Return whether the finding about the primary is in grace and its explanation says so, or neither."""
-    request = pb.ExplainRequest(instance=key_to_proto(PRIMARY))
-    (explained,) = (await analysis.stub.Explain(request)).explanations
-    suppressed = any(suppression.name == "grace" for suppression in explained.suppressions)
-    found = await dead_primary(analysis)
-    return (found.graced, found.actionable) == (wanted, not wanted) and suppressed is wanted
 
 
 async def downtimed(analysis: Analysis, *, wanted: bool = True) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from datetime import timedelta
 from pathlib import Path
 
 import grpc
@@ -188,6 +189,7 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
     async with Suite(fleet, tmp_path) as suite:
         await suite.settled(fleet)
+        await suite.set_policy(failure_timeout=timedelta(seconds=2))  # It must resume within its semi-sync timeout.
         with Writer((fleet.primary, *fleet.replicas)) as writer:
             await _writing(writer)
             fleet.primary.stop()

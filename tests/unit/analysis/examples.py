@@ -267,7 +267,6 @@ SUPPRESSIONS: Final[Mapping[str, Example]] = {
         warnings=(W.DIFFERENT_GTID_MODES,),
         disarmed=True,
     ),
-    "grace": Example(_DEAD, K.DEAD_PRIMARY, disarmed=True, memory={"restart_time": "2026-03-01T12:00:00Z"}),
 }
 
 FURTHER: Final[Mapping[str, Example]] = {

@@ -13,11 +13,9 @@ from services.analysis.core.model import (
     AnalysisLimits,
     Finding,
     FindingChanges,
-    InstanceMemory,
     TopologyDelta,
     TopologyProgress,
 )
-from services.analysis.core.registry import Consequences, EndedRecovery
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, Maintenance
 from services.shared.topology.key import InstanceKey
@@ -350,47 +348,6 @@ class TestChangelog:
         analyst.take(delta(a_primary(answers=False)), at(2))
         assert len(analyst.changelog.changes("c1", None)) == len(analyst.changelog.changes(None, PRIMARY)) == 1
         assert analyst.changelog.changes("c2", None) == analyst.changelog.changes(None, InstanceKey("db1", 3306)) == ()
-
-
-def test_grace_takes_the_recovery_away_until_it_ends(analyst: Analyst) -> None:
-    analyst.take(a_topology(a_primary(answers=False), a_replica(1, State.FAILING)), at(1))
-    assert [finding.actionable for finding in analyst.findings()] == [True]
-    analyst.take_over([InstanceMemory(PRIMARY, restart_time=at(2))], at(2))
-    assert [(finding.actionable, finding.graced) for finding in analyst.findings()] == [(False, True)]
-    assert analyst.next_tick() == at(7)
-    assert analyst.tick(at(6.9)) is None
-    analyst.tick(at(7))
-    assert [(finding.actionable, finding.graced) for finding in analyst.findings()] == [(True, False)]
-
-
-def restart(seconds: float, key: InstanceKey = PRIMARY) -> EndedRecovery:
-    """Return a recovery that restarted the replication of an instance's replicas."""
-    return EndedRecovery(f"{key} {seconds}", "c1", key, "", Consequences.RECONNECTED, at(seconds))
-
-
-def test_a_restart_told_by_the_journal_graces_what_is_found_and_what_is_found_afterwards(analyst: Analyst) -> None:
-    analyst.take(a_topology(a_primary(answers=False), a_replica(1, State.FAILING)), at(1))
-    changes = analyst.take_recoveries([restart(2), restart(2, InstanceKey("gone", 3306))], at(2))
-    assert changes is not None
-    assert [(finding.actionable, finding.graced) for finding in judged(changes)] == [(False, True)]
-    assert analyst.take_recoveries([restart(0)], at(3)) is None, "an older restart told again ends nothing"
-    explanation = analyst.explain(PRIMARY, at(3))
-    assert explanation is not None
-    assert "grace" in [suppression.name for suppression in explanation.suppressions]
-    analyst.tick(at(7))
-    assert [(finding.actionable, finding.graced) for finding in analyst.findings()] == [(True, False)]
-
-    analyst.take(delta(a_primary(seconds=8)), at(8))
-    analyst.take_recoveries([restart(9)], at(9))
-    analyst.take(delta(a_primary(answers=False, seconds=9)), at(10))
-    assert [(finding.actionable, finding.graced) for finding in analyst.findings()] == [(False, True)]
-
-
-def test_what_was_never_read_is_not_merely_in_grace(analyst: Analyst) -> None:
-    unread = replace(a_primary(answers=False), reading=Reading(last_checked_time=at(0)))
-    analyst.take(a_topology(unread, a_replica(1, State.FAILING)), at(1))
-    analyst.take_recoveries([restart(2)], at(2))
-    assert [(finding.actionable, finding.graced) for finding in analyst.findings()] == [(False, False)]
 
 
 def test_a_downtime_made_longer_is_kept_in_mind(analyst: Analyst) -> None:

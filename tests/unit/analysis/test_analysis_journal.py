@@ -35,12 +35,11 @@ def test_what_a_recovery_did_follows_from_its_kind_and_state() -> None:
             (recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, failed),
             (recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, succeeded),
             (recovery_pb2.RECOVERY_KIND_REJOIN, succeeded),
-            (recovery_pb2.RECOVERY_KIND_RECONNECT, failed),
             (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, succeeded),
         )
     ]
     c = Consequences
-    assert told == [c.REPLACED, c.OTHER, c.FENCED, c.REJOINED, c.RECONNECTED, c.OTHER]
+    assert told == [c.REPLACED, c.OTHER, c.FENCED, c.REJOINED, c.OTHER]
 
 
 def test_what_no_client_was_told_of_is_not_lost() -> None:

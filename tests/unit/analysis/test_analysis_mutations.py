@@ -155,15 +155,6 @@ EMERGENCIES = {
     "AllMasterReplicasNotReplicatingOrDead": ["READ_INSTANCE"],
     "FirstTierReplicaFailingToConnectToMaster": ["READ_SOURCE"],
 }
-GRACED = {
-    "DeadMaster",
-    "DeadMasterAndSomeReplicas",
-    "LockedSemiSyncMaster",
-    "DeadIntermediateMasterWithSingleReplicaFailingToConnect",
-    "DeadIntermediateMaster",
-    "DeadIntermediateMasterAndSomeReplicas",
-    "AllIntermediateMasterReplicasFailingToConnectOrDead",
-}
 ABOUT_REPLICAS = {
     "AllMasterReplicasNotReplicating",
     "AllMasterReplicasNotReplicatingOrDead",
@@ -184,7 +175,6 @@ def test_consequences_are_those_of_the_reference() -> None:
     assert {code for code, each in told.items() if each.registered} == REGISTERED_ONLY | ACTIONABLE.keys()
     emergencies = {code: [one.name for one in each.emergency] for code, each in told.items() if each.emergency}
     assert emergencies == EMERGENCIES
-    assert {code for code, each in told.items() if each.graced} == GRACED
     assert {code for code, each in told.items() if each.about_replicas} == ABOUT_REPLICAS
     assert all(consequence != type(consequence)() for consequence in CONSEQUENCES.values())
 
@@ -197,7 +187,6 @@ def test_effects_differ(name: str) -> None:
         "downtime": why_skipped,
         "replicas_downtime": why_skipped,
         "never_read": why_not_actionable,
-        "grace": why_not_actionable,
     }[name]
     suppressed = [
         (example, effect)

@@ -531,12 +531,10 @@ def test_a_finding_of_warnings_alone_has_their_names_and_its_marks() -> None:
         orchestrator_warnings=["NoLoggingReplicasStructureWarning"],
         structure_warnings=[analysis_pb2.STRUCTURE_WARNING_NO_LOGGING_REPLICAS],
         replicas_downtimed=True,
-        graced=True,
     )
     head = text(findings_lines([finding], timedelta(seconds=1), NOW)).splitlines()[1]
     assert head.startswith("NoLoggingReplicasStructureWarning p:3306")
     assert "all replicas in downtime" in head
-    assert "grace period" in head
 
 
 def test_an_explanation_shows_what_was_seen_by_whom_every_warning_and_gate_and_what_lifts_a_blocker() -> None:

@@ -57,7 +57,7 @@ def test_burst_goes_on_until_the_picture_is_clear(results: list[ProbeResult], ov
     ("results", "end_s"),
     [
         pytest.param([], 12, id="nothing_heard"),
-        pytest.param([found(TIMED_OUT, "p"), found(OFF["r1"]), found(OFF["r2"])], 12, id="nobody_receives"),
+        pytest.param([found(TIMED_OUT, "p"), found(OFF["r1"]), found(OFF["r2"])], 25, id="silent_and_may_return"),
         pytest.param([found(TIMED_OUT, "p"), found(ON["r1"]), found(OFF["r2"])], 25, id="hung_and_one_receives"),
     ],
 )

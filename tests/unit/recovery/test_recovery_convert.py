@@ -122,12 +122,6 @@ def test_empty_snapshot_plans_nothing() -> None:
     assert (plan.chosen, plan.steps, plan.candidates) == (None, (), ())
 
 
-def test_a_finding_in_grace_is_actionable_here_because_a_gate_of_recovery_holds_it() -> None:
-    graced = analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY, graced=True)
-    assert finding_from_proto(graced).actionable
-    assert not finding_from_proto(analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY)).actionable
-
-
 def test_long_gtid_sets_do_not_fill_an_entry_of_the_journal() -> None:
     long = ",".join(f"{uuid(number)}:1-5:7-9" for number in range(10_000))
     candidate = PromotionCandidate(

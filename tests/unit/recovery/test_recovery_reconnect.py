@@ -6,9 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
-import pytest
-
-from services.recovery.core.gates.earlier_recoveries import GRACE, PAUSE
+from services.recovery.core.gates.earlier_recoveries import PAUSE
 from services.recovery.core.gates.gates import first_blocker
 from services.recovery.core.gates.registry_gates import GateContext
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
@@ -46,9 +44,11 @@ LAGS: Final = Finding(
     "UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS",
     "UnreachableMasterWithLaggingReplicas",
     actionable=False,
-    detect_time=NOW - timedelta(minutes=10),
+    connection_test_time=NOW - timedelta(minutes=10),
 )
-DEAD: Final = replace(LAGS, kind="DEAD_PRIMARY", orchestrator_code="DeadMaster", actionable=True)
+DEAD: Final = replace(
+    LAGS, kind="DEAD_PRIMARY", orchestrator_code="DeadMaster", actionable=True, connection_test_time=None
+)
 
 
 def receiving(name: str, **facts: Any) -> Instance:
@@ -76,17 +76,18 @@ def test_one_that_cannot_does_not_keep_the_others_from_it() -> None:
     machine = RecoveryMachine(Recovery("r-1", RECONNECT, CLUSTER, P, start_time=NOW, fencing_token=7))
     drive(machine, machine.start(over.snapshot(), NOW), Journal(machine.recovery), over)
     assert machine.recovery.state is RecoveryState.SUCCEEDED
-    over.dead.add(key("b"))
+    over = FakeFleet(primary(), receiving("a"), receiving("b"))
+    over.dead |= {key("a"), key("b")}
     machine = RecoveryMachine(Recovery("r-2", RECONNECT, CLUSTER, P, start_time=NOW, fencing_token=8))
     drive(machine, machine.start(over.snapshot(), NOW), Journal(machine.recovery), over)
     assert machine.recovery.state is RecoveryState.FAILED
     assert "b:3306: connection refused" in machine.recovery.error
 
 
-def test_mariadb_gtids_are_left_alone_because_received_events_would_be_thrown_away() -> None:
-    by_position = mariadb_replica("b", io_state=ThreadState.ON, gtid_positioning=False)
-    receives = mariadb_replica("a", io_state=ThreadState.ON, gtid_positioning=True)
-    made = plan(Situation(snapshot(mariadb_primary(), receives, by_position), P, NOW, kind=RECONNECT))
+def test_mariadb_replica_with_a_backlog_reconnects_only_while_its_applier_runs() -> None:
+    applies = mariadb_replica("b", executed=90, io_state=ThreadState.ON)
+    receives = mariadb_replica("a", executed=90, io_state=ThreadState.ON, sql_state=ThreadState.OFF)
+    made = plan(Situation(snapshot(mariadb_primary(), receives, applies), P, NOW, kind=RECONNECT))
     assert hosts(made, StepKind.RECONNECT) == ["b"]
     made = plan(Situation(snapshot(mariadb_primary(), receives), P, NOW, kind=RECONNECT))
     assert made.chosen is None
@@ -118,7 +119,7 @@ def test_restarts_keep_their_distance_which_grows_while_they_change_nothing() ->
     assert ask(LAGS, restarted(PAUSE)) is None
     twice = (restarted(PAUSE, number=2), restarted(3 * PAUSE, number=1))
     assert ask(LAGS, *twice) is BlockerKind.ANTI_FLAPPING
-    assert ask(replace(LAGS, detect_time=NOW - SECOND), *twice) is None, "a new finding begins anew"
+    assert ask(replace(LAGS, connection_test_time=NOW - SECOND), *twice) is None, "a new finding begins anew"
 
 
 def test_a_replica_that_was_just_restarted_restarts_none_of_its_own() -> None:
@@ -127,12 +128,8 @@ def test_a_replica_that_was_just_restarted_restarts_none_of_its_own() -> None:
     assert ask(below, restarted(SECOND, replicas=("b",))) is None
 
 
-@pytest.mark.parametrize("kind", ["DEAD_PRIMARY", "DEAD_INTERMEDIATE", "LOCKED_SEMI_SYNC_PRIMARY"])
-def test_what_replicas_find_out_is_waited_for(kind: str) -> None:
-    finding = replace(DEAD, kind=kind)
-    assert ask(finding, restarted(GRACE - SECOND)) is BlockerKind.GRACE
-    assert ask(finding, restarted(GRACE)) is None
-    assert ask(finding, restarted(SECOND, failed=key("other"))) is None
+def test_restart_does_not_delay_a_failover() -> None:
+    assert ask(DEAD, restarted(SECOND)) is None
 
 
 def test_the_off_switch_holds_for_restarts() -> None:

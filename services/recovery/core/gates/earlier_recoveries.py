@@ -111,44 +111,27 @@ PAUSE: Final = timedelta(seconds=30)
 """Pause between two restarts that involve one server, as source or as replica. It grows by this much with each restart
 without effect, so that a finding that lasts for a day does not fill the journal.
 """
-GRACE: Final = timedelta(seconds=5)
-"""Time after a restart in which replicas can detect that their source is gone."""
-_GRACED: Final = frozenset({RecoveryKind.DEAD_PRIMARY, RecoveryKind.DEAD_INTERMEDIATE, RecoveryKind.LOCKED_SEMI_SYNC})
 
 
 def throttle(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed if IO threads of this server or its replicas were restarted recently."""
-    if finding.recovery is not RecoveryKind.RECONNECT:
+    """Closed if IO threads of this server or its replicas were restarted recently, during the same failure."""
+    if finding.connection_test_time is None:
         return None
     times = [
         time
         for recovery, time in _restarts(context)
+        if time >= finding.connection_test_time
         if finding.instance in (recovery.failed, *(step.instance for step in recovery.steps))
     ]
     if not times:
         return None
-    ineffective = sum(finding.detect_time is not None and time >= finding.detect_time for time in times)
-    until = max(times) + PAUSE * max(1, ineffective)
+    until = max(times) + PAUSE * len(times)
     if context.now >= until:
         return None
     reason = (
         f"IO threads were restarted there at {moment(max(times))}, and are not restarted again before {moment(until)}"
     )
     return Closed(BlockerKind.ANTI_FLAPPING, reason, "wait until then: it continues automatically", until)
-
-
-def grace(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed while replicas whose IO threads were just restarted may still detect a lost source."""
-    if finding.recovery not in _GRACED:
-        return None
-    times = [time for recovery, time in _restarts(context) if recovery.failed == finding.instance]
-    if not times or context.now >= max(times) + GRACE:
-        return None
-    until = max(times) + GRACE
-    reason = f"the IO threads of its replicas were restarted at {moment(max(times))}"
-    return Closed(
-        BlockerKind.GRACE, reason, f"wait until {moment(until)}: it continues automatically; {BY_HAND}", until
-    )
 
 
 def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:

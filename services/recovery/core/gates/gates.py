@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.gates.earlier_recoveries import brake, flapping, grace, last_attempt, repetition, throttle
+from services.recovery.core.gates.earlier_recoveries import brake, flapping, last_attempt, repetition, throttle
 from services.recovery.core.gates.registry_gates import (
     BY_HAND,
     Check,
@@ -114,7 +114,6 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {finding.orchestrator_code}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
     Gate("observers", observers, seen_by),
-    Gate("grace", grace, "the IO threads of its replicas were not restarted recently"),
     Gate("throttle", throttle, "no IO thread was restarted there recently"),
     Gate("flapping", flapping, "no promotion within the block period", lasting=True),
     Gate("repetition", repetition, "not repeated within the block period"),

@@ -33,7 +33,7 @@ _NOT_PUBLISHED: Final = not_ready(
     "no-primary", "the cluster has no published primary", "make exactly one server writable, with a running replica"
 )
 _EXPECTED_BLOCKERS: Final = frozenset({
-    BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN, BlockerKind.GRACE,  # Part of every recovery.
+    BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN,  # Part of every recovery.
     BlockerKind.DOWNTIME, BlockerKind.MAINTENANCE, BlockerKind.POLICY,  # Decisions of an operator.
 })  # fmt: skip
 

@@ -25,8 +25,6 @@ RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {
     "LOCKED_SEMI_SYNC_PRIMARY": RecoveryKind.LOCKED_SEMI_SYNC,
     "PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS": RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS,
     "READ_ONLY_PRIMARY": RecoveryKind.READ_ONLY_PRIMARY,
-    "UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS": RecoveryKind.RECONNECT,
-    "UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS": RecoveryKind.RECONNECT,
 }
 """The recovery for each finding, by the name that analysis uses; other findings have no recovery."""
 
@@ -54,11 +52,12 @@ class Finding:
     calls_for_recovery: bool = True
     observation: Observation = field(default_factory=Observation)
     way_out: str = ""
+    connection_test_time: datetime | None = None
 
     @property
     def recovery(self) -> RecoveryKind | None:
         """The kind of its recovery; None = there is none."""
-        return RECOVERABLE.get(self.kind)
+        return RecoveryKind.RECONNECT if self.connection_test_time else RECOVERABLE.get(self.kind)
 
 
 class BlockerKind(enum.Enum):
@@ -78,7 +77,6 @@ class BlockerKind(enum.Enum):
     MAINTENANCE = "maintenance"
     OBSERVERS = "observers"
     DETECTION_HOOK = "detection_hook"
-    GRACE = "grace"
 
 
 @dataclass(frozen=True, slots=True)

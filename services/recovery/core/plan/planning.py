@@ -2,8 +2,7 @@
 
 The plan to restart IO threads is made here. A primary that accepts no new connections may still send to existing ones,
 or it may be gone while its replicas wait for a network timeout. A restarted IO thread shows which is true, and the next
-analysis uses the result. Replicas with MariaDB GTIDs are excluded: a restart would delete changes that they received
-but have not applied.
+analysis uses the result.
 """
 
 from __future__ import annotations
@@ -26,17 +25,16 @@ from services.recovery.core.plan.returned_server import plan_rejoin, plan_writab
 from services.recovery.core.plan.semi_sync import plan_semi_sync
 from services.recovery.core.plan.switchover import plan_forced, plan_switchover
 from services.recovery.core.positions import channel_from
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.situation import Situation, silence
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 
 
 def plan_reconnect(situation: Situation) -> Plan:
     """Plan to stop and start the IO threads of replicas that report a running connection."""
     source = situation.failed
-    reasons = [(replica, _why_left_out(replica, source)) for replica in situation.replicas]
+    reasons = [(replica, _why_left_out(replica, situation)) for replica in situation.replicas]
     entries = tuple(PromotionCandidate.of(replica.key, why, "its IO thread reconnects") for replica, why in reasons)
     steps = [
         step_on(replica, StepKind.RECONNECT, sequences.reconnect(replica, source))
@@ -49,14 +47,15 @@ def plan_reconnect(situation: Situation) -> Plan:
     return situation.plan(source, steps, NO_PROMOTION, candidates=entries)
 
 
-def _why_left_out(replica: Instance, source: InstanceKey) -> tuple[Refusal, str] | None:
-    channel = channel_from(replica, source)
+def _why_left_out(replica: Instance, situation: Situation) -> tuple[Refusal, str] | None:
+    channel = channel_from(replica, situation.failed)
     if silent := silence(replica):
         return Refusal.UNREACHABLE, f"it {silent}"
-    if channel is None or channel.io_state is ThreadState.OFF:
-        return Refusal.NOT_REPLICATING, "its IO thread is not running"
-    if replica.flavor is Flavor.MARIADB and channel.gtid_positioning:
-        return Refusal.NOT_REPLICATING, "it uses MariaDB GTIDs: reconnecting would delete its relay log"
+    # A former leader may have been lost between the stop and the start.
+    if channel is None or not (channel.io_state is ThreadState.ON or situation.steps_on(replica, StepKind.RECONNECT)):
+        return Refusal.NOT_REPLICATING, "its IO thread is not connected"
+    if risk := why_not_reconnect(replica, situation.failed):
+        return Refusal.NOT_REPLICATING, risk
     return None
 
 

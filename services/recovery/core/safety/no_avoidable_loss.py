@@ -12,9 +12,11 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.plan import Loss
+from services.recovery.core.operations import dialect_of
 from services.recovery.core.positions import (
     applied_all,
     by_position,
+    channel_from,
     executed,
     held,
     missing,
@@ -28,6 +30,7 @@ from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation, read_from
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -130,6 +133,17 @@ def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey,
     if has and without(has, received(candidate, primary)):
         return True
     return bool(seen_time and replica.replicating and failure_time - seen_time < _OLDEST_READING)
+
+
+def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:
+    """Return why a restart of the IO thread could delete received transactions; empty if it cannot."""
+    channel = channel_from(instance, source)
+    if channel is None:
+        return f"it no longer replicates from {source}"
+    keeps_log = not (dialect_of(instance).mariadb and channel.gtid_positioning) or channel.sql_state is ThreadState.ON
+    if keeps_log or applied_all(instance, source):
+        return ""
+    return "its applier is stopped: a start of its IO thread would delete its relay log"
 
 
 def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Instance]) -> str:

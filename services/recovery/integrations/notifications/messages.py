@@ -26,7 +26,7 @@ RECENT: Final = timedelta(minutes=10)
 _CONSEQUENCE: Final = timedelta(minutes=1)
 """An alarm that begins within this time after a recovery counts as its consequence."""
 _LONG_AGO: Final = datetime.min.replace(tzinfo=UTC)
-_SILENT: Final = frozenset({BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN, BlockerKind.GRACE})
+_SILENT: Final = frozenset({BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN})
 """Blockers that are part of a recovery's normal course."""
 
 

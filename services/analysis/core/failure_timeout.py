@@ -1,0 +1,85 @@
+"""Decides how long a server that misses its probes is waited for, and when its replicas test their connections. Pure.
+
+See `docs/analysis.md#the-failure-timeout`.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.analysis.core.memory import Memory
+from services.analysis.core.model import AnalysisLimits
+from services.analysis.core.replica import allowed_silence, lag_of
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.reading import FailureKind
+
+_CONNECT_TIME: Final = timedelta(seconds=1)
+"""How long a replica gets to reconnect. Its test starts this long before the end of the timeout and no earlier: after a
+failed attempt, a replica with default settings waits a minute even if the source is back."""
+_PROBE_GAP: Final = timedelta(seconds=3)
+"""Longest usual time between two results for a silent primary. A timeout without probes proves nothing."""
+_NO_RESPONSE: Final = (FailureKind.TIMEOUT, FailureKind.UNREACHABLE, FailureKind.LOST, FailureKind.NAME_NOT_RESOLVED)
+
+
+@dataclass(frozen=True, slots=True)
+class FailureTimeout:
+    """The wait for one server.
+
+    Attributes:
+        waits_for: What must end before the server can count as dead; empty = nothing.
+        test_time: Since when its replicas should reconnect; None = they should not.
+        next_time: When this changes without a new reading; None = never.
+    """
+
+    waits_for: str = ""
+    test_time: datetime | None = None
+    next_time: datetime | None = None
+
+
+NOT_WAITING: Final = FailureTimeout()
+
+
+def failure_timeout_of(
+    server: Instance, replicas: Sequence[Instance], memory: Memory, limits: AnalysisLimits, now: datetime
+) -> FailureTimeout:
+    """Return the wait for a server that does not respond. In a file without the start of a failure, it is over."""
+    reading, timeout, names = server.reading, limits.failure_timeout, (server.key, *server.other_endpoints)
+    channels = [
+        (replica, channel)
+        for replica in replicas
+        for channel in replica.channels
+        if replica.reading.succeeded and channel.source in names
+    ]
+    if reading.first_missed_time is None or not channels:
+        return NOT_WAITING
+    end_time = reading.first_missed_time + timeout
+    test_time = end_time - _CONNECT_TIME
+
+    waits_for = ""
+    is_over = now >= end_time and (reading.last_checked_time or now) >= end_time - _PROBE_GAP
+    # The leader starts the test by its own first missed probe, which may be earlier than that of this node.
+    earliest_test = reading.first_missed_time + _CONNECT_TIME / 2
+    attempts = (memory.reconnecting_for(replica, channel, earliest_test) for replica, channel in channels)
+    if not is_over and reading.error_number != errno.ECONNREFUSED:
+        waits_for = f"the failure timeout of {timeout.total_seconds():g} s"
+    elif any(elapsed is not None and elapsed < _CONNECT_TIME for elapsed in attempts):
+        waits_for = "the attempt of a replica to reconnect"
+
+    connected = [(replica, channel) for replica, channel in channels if channel.io_state is ThreadState.ON]
+    all_lag = all((lag_of(channel) or timedelta()) > limits.lag + channel.sql_delay for _, channel in connected)
+    all_idle = all(memory.idle_for(replica, channel) >= timeout / 2 for replica, channel in connected)
+    heartbeats_decide = all((allowed_silence(channel) or timedelta.max) <= timeout for _, channel in connected)
+    # A server that returns errors, such as "too many connections", is alive, and would not let its replicas back in.
+    needs_test = (
+        connected and reading.failure_kind in _NO_RESPONSE and (all_lag or (all_idle and not heartbeats_decide))
+    )
+    return FailureTimeout(
+        waits_for,
+        test_time if needs_test and now >= test_time else None,
+        next((time for time in (test_time, end_time) if time > now), None),
+    )

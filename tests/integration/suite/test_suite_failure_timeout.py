@@ -1,0 +1,55 @@
+"""A primary falls silent, and its replicas have the default heartbeat period and retry interval."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab
+from tests.support.outcome import assert_failed_over, ended_recovery, recovery_of
+from tests.support.suite import Suite
+
+pytestmark = pytest.mark.timeout(240)
+
+
+@pytest.mark.parametrize(
+    "flavor",
+    [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
+)
+async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    subject, word = ("MASTER", "master") if flavor is Flavor.MARIADB else ("REPLICATION SOURCE", "source")
+    fleet = await lab.deploy(
+        "p -> r", flavor=flavor, semi_sync=True, options=[f"--rpl-semi-sync-{word}-timeout=86400000"]
+    )
+    primary, replica = fleet
+    await replica.execute(
+        "STOP REPLICA",
+        f"CHANGE {subject} TO {word.upper()}_HEARTBEAT_PERIOD=30, {word.upper()}_CONNECT_RETRY=60",
+        "START REPLICA",
+    )
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet)
+        primary.vanish()
+        await asyncio.sleep(4.5)  # The length of the fault.
+        primary.reappear()
+        await suite.settled(fleet)
+        assert await recovery_of(suite.node(1), primary) is None
+
+        with replica.connect(account=fleet.credentials.root) as backup, backup.cursor() as cursor:
+            cursor.execute("LOCK TABLES app.writes READ")  # The acknowledged rows are only in the relay log.
+            await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({row})" for row in (1, 2)), timeout_s=30)
+            fault_time = datetime.now(UTC)
+            primary.vanish()
+            await eventually(lambda: recovery_of(suite.node(1), primary), within=20, message=suite.logs)
+        await assert_failed_over(suite, fleet, primary)
+        failover = await ended_recovery(suite, primary)
+        assert failover.start_time.ToDatetime(UTC) - fault_time > timedelta(seconds=5.5)
+        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover.loss
+        assert len(await replica.query("SELECT id FROM app.writes")) == 2

@@ -1,0 +1,93 @@
+"""A primary misses its probes from second 1 on."""
+
+from __future__ import annotations
+
+import errno
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from services.analysis.core.analyst import Analyst
+from services.analysis.core.evidence import PeerVerdicts
+from services.analysis.core.kinds import FindingKind
+from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, PeerVerdict, VerdictChanges
+from services.shared.registry.items import FLEET, Registry, Scope
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.reading import FailureKind
+from tests.support.registry_items import policy_item
+from tests.unit.analysis.builders import (
+    PRIMARY,
+    State,
+    a_primary,
+    a_replica,
+    a_topology,
+    at,
+    failed_reading,
+    good_reading,
+    with_channel,
+)
+
+LOST = a_replica(1, State.FAILING)
+IDLE = with_channel(a_replica(1, heartbeat=0), heartbeat_period=timedelta(seconds=30))
+
+
+@pytest.fixture
+def analyst() -> Analyst:
+    return Analyst(AnalysisLimits(), PeerVerdicts("node1", ["node2"]))
+
+
+def probe(
+    analyst: Analyst, seconds: float, replica: Instance, number: int = 0, kind: FailureKind = FailureKind.TIMEOUT
+) -> Finding:
+    reading = replace(failed_reading(seconds), first_missed_time=at(1), error_number=number, failure_kind=kind)
+    analyst.take(
+        a_topology(replace(a_primary(), reading=reading), replace(replica, reading=good_reading(seconds))), at(seconds)
+    )
+    return analyst.findings()[0]
+
+
+@pytest.mark.parametrize("number", [0, errno.EHOSTUNREACH, 2005, 2013])
+def test_silent_primary_is_dead_at_the_end_of_the_timeout(analyst: Analyst, number: int) -> None:
+    assert "failure timeout of 6 s" in probe(analyst, 6.9, LOST, number).description
+    assert analyst.next_tick() == at(7)
+    analyst.tick(at(7))
+    assert analyst.findings()[0].actionable
+
+
+def test_refused_connection_is_not_waited_for(analyst: Analyst) -> None:
+    assert probe(analyst, 1, LOST, errno.ECONNREFUSED).actionable
+
+
+def test_timeout_without_probes_proves_nothing(analyst: Analyst) -> None:
+    probe(analyst, 2, LOST)
+    analyst.tick(at(60))
+    assert not analyst.findings()[0].actionable
+
+
+@pytest.mark.parametrize("scope", [FLEET, Scope(cluster_id="c1"), Scope(instance=PRIMARY)])
+def test_policy_sets_the_timeout(analyst: Analyst, scope: Scope) -> None:
+    analyst.take_registry(Registry(policies={scope: policy_item(scope, failure_timeout=timedelta(seconds=2))}), at(0))
+    assert [probe(analyst, seconds, LOST).actionable for seconds in (2.9, 3)] == [False, True]
+
+
+@pytest.mark.parametrize("number", [0, errno.ECONNREFUSED])
+def test_idle_replica_gets_a_second_to_reconnect(analyst: Analyst, number: int) -> None:
+    assert [probe(analyst, seconds, IDLE, number).connection_test_time for seconds in (2, 5.9, 6)] == [
+        None,
+        None,
+        at(6),
+    ]
+    assert not probe(analyst, 7.5, with_channel(IDLE, io_state=ThreadState.OFF), number).actionable
+    connecting = with_channel(IDLE, io_state=ThreadState.CONNECTING)
+    assert [probe(analyst, seconds, connecting, number).actionable for seconds in (8, 8.9, 9)] == [False, False, True]
+
+
+def test_connections_to_a_primary_that_is_known_to_be_alive_are_not_tested(analyst: Analyst) -> None:
+    probe(analyst, 2, IDLE)
+    assert not probe(analyst, 7, IDLE, 1040, FailureKind.SATURATED).connection_test_time
+    assert not probe(analyst, 8, with_channel(IDLE, last_heartbeat_time=at(7))).connection_test_time
+    healthy = VerdictChanges((PeerVerdict(PRIMARY, FindingKind.NO_PROBLEM),))
+    analyst.take_peer_message("node2", PeerMessage("node2", healthy, timedelta()), at(8), first=True)
+    assert not probe(analyst, 20, IDLE).connection_test_time

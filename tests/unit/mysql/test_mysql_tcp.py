@@ -1,0 +1,42 @@
+from __future__ import annotations
+
+import queue
+import socket
+
+import pytest
+
+from services.shared.mysql.tcp import AddressCache, Addresses, open_socket
+from services.shared.topology.key import InstanceKey
+
+KEY = InstanceKey("db1.example.net", 3306)
+KNOWN = [(socket.AF_INET, ("10.0.0.1", 3306))]
+
+
+def test_last_address_is_used_while_the_resolver_hangs_until_the_name_is_deleted() -> None:
+    responses: queue.Queue[Addresses] = queue.Queue()
+
+    def look_up(_: InstanceKey) -> Addresses:
+        if addresses := responses.get():
+            return addresses
+        raise socket.gaierror(socket.EAI_NONAME, "unknown")
+
+    cache = AddressCache(look_up)
+    responses.put(KNOWN)
+    assert [cache.resolve(KEY, timeout_s=30, max_age_s=60) for _ in range(3)] == [KNOWN] * 3
+    with pytest.raises(TimeoutError, match="lookup"):
+        cache.resolve(KEY, timeout_s=0.1, max_age_s=0)
+    for _ in range(3):
+        responses.put([])
+    for max_age_s in (0, 60):
+        with pytest.raises(socket.gaierror):
+            cache.resolve(KEY, 30, max_age_s)
+
+
+def test_connection_is_refused_only_if_every_address_refuses() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        addresses = [(socket.AF_INET, server.getsockname()) for server in (closed, listening)]
+        with open_socket(addresses, 5) as connection:
+            assert connection.getpeername() == listening.getsockname()
+        with pytest.raises(ConnectionRefusedError):
+            open_socket(addresses[:1], 5)
