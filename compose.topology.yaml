@@ -24,6 +24,7 @@ services:
   node1-discovery:
     environment:
       PRIMACY_DISCOVERY_SEEDS: '["mysql1:3306"]'
+      PRIMACY_DISCOVERY_ALLOW_INSTANCES: '["mysql1", "mysql2", "mysql3"]'
     depends_on:
       mysql1:
         condition: service_healthy
@@ -31,6 +32,7 @@ services:
   node2-discovery:
     environment:
       PRIMACY_DISCOVERY_SEEDS: '["mysql1:3306"]'
+      PRIMACY_DISCOVERY_ALLOW_INSTANCES: '["mysql1", "mysql2", "mysql3"]'
     depends_on:
       mysql1:
         condition: service_healthy
@@ -38,6 +40,7 @@ services:
   node3-discovery:
     environment:
       PRIMACY_DISCOVERY_SEEDS: '["mysql1:3306"]'
+      PRIMACY_DISCOVERY_ALLOW_INSTANCES: '["mysql1", "mysql2", "mysql3"]'
     depends_on:
       mysql1:
         condition: service_healthy

@@ -3,6 +3,7 @@
 #   docker compose -f compose.yaml -f compose.topology.yaml up --build
 #
 # PYTHON_IMAGE   base image of the services (default python:3.11-slim-bookworm)
+# PRIMACY_SEEDS, PRIMACY_ALLOW_INSTANCES   your servers, and networks whose replicas are accepted, as JSON lists
 
 version: "3.8"
 
@@ -61,7 +62,7 @@ services:
       PRIMACY_DISCOVERY_CONSENSUS_ENDPOINT: node1-consensus:14054
       PRIMACY_DISCOVERY_PEERS: '["node2-discovery:14051", "node3-discovery:14051"]'
       PRIMACY_DISCOVERY_SEEDS: ${PRIMACY_SEEDS:-[]}
-      PRIMACY_DISCOVERY_ALLOW_INSTANCES: '["*"]'
+      PRIMACY_DISCOVERY_ALLOW_INSTANCES: ${PRIMACY_ALLOW_INSTANCES:-[]}
     secrets: [mysql_password]
     volumes:
       - node1-discovery:/var/lib/primacy
@@ -167,7 +168,7 @@ services:
       PRIMACY_DISCOVERY_CONSENSUS_ENDPOINT: node2-consensus:14054
       PRIMACY_DISCOVERY_PEERS: '["node1-discovery:14051", "node3-discovery:14051"]'
       PRIMACY_DISCOVERY_SEEDS: ${PRIMACY_SEEDS:-[]}
-      PRIMACY_DISCOVERY_ALLOW_INSTANCES: '["*"]'
+      PRIMACY_DISCOVERY_ALLOW_INSTANCES: ${PRIMACY_ALLOW_INSTANCES:-[]}
     secrets: [mysql_password]
     volumes:
       - node2-discovery:/var/lib/primacy
@@ -273,7 +274,7 @@ services:
       PRIMACY_DISCOVERY_CONSENSUS_ENDPOINT: node3-consensus:14054
       PRIMACY_DISCOVERY_PEERS: '["node1-discovery:14051", "node2-discovery:14051"]'
       PRIMACY_DISCOVERY_SEEDS: ${PRIMACY_SEEDS:-[]}
-      PRIMACY_DISCOVERY_ALLOW_INSTANCES: '["*"]'
+      PRIMACY_DISCOVERY_ALLOW_INSTANCES: ${PRIMACY_ALLOW_INSTANCES:-[]}
     secrets: [mysql_password]
     volumes:
       - node3-discovery:/var/lib/primacy

@@ -176,6 +176,11 @@ class DiscoveryApp:
             frontier = set().union(*(self._known_neighbours(one) for one in batch))
         return self.instance(key), frozenset(crawled & self._topology.instances.keys())
 
+    def refused_around(self, keys: Iterable[InstanceKey]) -> dict[InstanceKey, str]:
+        """Return the ignored endpoints that some instances report, with the reason."""
+        reported = {neighbour for key in keys for neighbour in self._topology.neighbours(key)}
+        return {key: reason for key, reason in self.status().refused.items() if key in reported}
+
     def _refuse_unless_seen(self, key: InstanceKey, failure: ProbeFailure) -> None:
         known = self._topology.instances.get(key)
         if known is not None and known.reading.last_seen_time is not None:

@@ -257,7 +257,6 @@ class Poller:
             EndpointIgnored: A filter forbids it.
         """
         if self.is_followed(key):
-            self._frontier.introduce(key)
             return
         self._frontier.ask_for(key)
         self._add(key, self._clock.boottime_ns())

@@ -95,7 +95,11 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def Discover(self, request: pb.DiscoverRequest, context: Context) -> pb.DiscoverResponse:
         """Probe a server and all servers reachable from it."""
         instance, discovered = await self._app.discover(key_from_request(request.endpoint, "endpoint"))
-        return pb.DiscoverResponse(instance=instance_to_proto(instance), found=convert.endpoints_to_proto(discovered))
+        return pb.DiscoverResponse(
+            instance=instance_to_proto(instance),
+            found=convert.endpoints_to_proto(discovered),
+            refused=refused_to_proto(self._app.refused_around(discovered)),
+        )
 
     async def DiscoverMany(self, request: pb.DiscoverManyRequest, context: Context) -> pb.DiscoverManyResponse:
         """Schedule probes of many servers."""

@@ -45,13 +45,14 @@ class DiscoverySettings(MysqlAccess):
 
     # Finding servers and their names.
     seeds: tuple[HostPort, ...] = ()
-    """Servers from which discovery starts, as a JSON list of `host:port`; one per topology is enough."""
+    """Servers from which discovery starts, as a JSON list of `host:port`. One per topology is enough if its
+    replicas are added automatically, see `allow_instances`."""
 
     allow_instances: tuple[str, ...] = ()
     """JSON list of networks (`10.1.0.0/16`) and patterns for host names (`*.db.example.org`). Other endpoints that a
-    server reports are shown as refused until `primacy discover` adds them. Empty: replicas are added for ten minutes
-    after their source was named as a seed or by `primacy discover`, and later if their certificates are verified or
-    they run on the host of this node. `["*"]`: always."""
+    server reports are shown as refused until `primacy discover` adds them. Empty: replicas are added only if their
+    certificates are verified or they run on the host of this node. `["*"]`: always. An added server can obtain the
+    passwords of primacy's accounts."""
     ignore_instances: tuple[str, ...] = ()
     """JSON list of regular expressions for `host:port`; matching servers are never probed."""
     ignore_replicas: tuple[str, ...] = ()

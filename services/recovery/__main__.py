@@ -20,6 +20,7 @@ from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch
+from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.core.hooks import NO_HOOKS, Hooks
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.policy import PlanningPolicy
@@ -83,6 +84,7 @@ from services.shared.runtime.forwarding import ForwardInterceptor
 from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
 from services.shared.runtime.process import tune_for_latency
+from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.values import EXIT_CONFIG, read_secret
@@ -98,15 +100,15 @@ class UnusableFile(ValueError):
     """A configuration file is not valid; the text names the file and the error."""
 
 
-def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -> T:
-    """Return what a file in the settings says; the default if there is none.
+def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -> Callable[[], T]:
+    """Return a function for the current content of a file in the settings, or for the default if there is none.
 
     Raises:
         OSError: It cannot be read.
         UnusableFile: It is not valid.
     """
     try:
-        return default if file is None else read(read_secret(file))
+        return (lambda: default) if file is None else Reloading(lambda: read(read_secret(file)), file)
     except ValueError as error:
         raise UnusableFile(f"{file}: {error}") from None
 
@@ -154,11 +156,10 @@ def store_access(settings: RecoverySettings) -> StoreAccess:
     )
 
 
-def proxysql_of(settings: RecoverySettings, node_state: NodeState, leads: Callable[[], bool]) -> ProxysqlPublisher:
+def proxysql_of(
+    settings: RecoverySettings, account: ProxysqlAccount, node_state: NodeState, leads: Callable[[], bool]
+) -> ProxysqlPublisher:
     """Return the publisher that updates ProxySQL servers while this node leads."""
-    account = ProxysqlAccount(
-        settings.proxysql_user, lambda: read_setting_file(settings.proxysql_password_file, "admin", str)
-    )
     return ProxysqlPublisher(
         [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
         lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
@@ -193,8 +194,9 @@ class Inputs:
 
     reach: ExecutorSettings
     access: StoreAccess
-    hooks: Hooks
-    targets: tuple[Target, ...]
+    proxysql: ProxysqlAccount
+    hooks: Callable[[], Hooks]
+    targets: Callable[[], tuple[Target, ...]]
 
     @classmethod
     def read(cls, settings: RecoverySettings) -> Inputs:
@@ -202,6 +204,7 @@ class Inputs:
         return cls(
             executor_settings(settings),
             store_access(settings),
+            ProxysqlAccount(settings.proxysql_user, read_setting_file(settings.proxysql_password_file, "admin", str)),
             read_setting_file(settings.hooks_file, NO_HOOKS, read_hooks),
             read_setting_file(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
         )
@@ -248,13 +251,17 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         reporter = Reporter(settings.node, node_state, telemetry.meter, telemetry.tracing, notifier)
         node_state.on_begin, node_state.on_end = reporter.began, reporter.ended
         alarms = Alarms(analysis)
-        reach = replace(inputs.reach, servers=lambda: node_state.snapshot)
+        keys = ServerKeys(partial(consensus.pin_server_key, settings.node))
+        connection = replace(inputs.reach.connection, pins=keys)
+        reach = replace(inputs.reach, connection=connection, servers=lambda: node_state.snapshot)
         executor = MysqlExecutor(reach)
         write_down = AuditFile(settings.audit_file) if settings.audit_file is not None else log_stop
         stops = StopNotes(write_down, consensus.note_stop)
         stores = stores_of(settings, inputs.access, node_state)
-        proxies = proxysql_of(settings, node_state, lambda: holder.live and node_state.leadership.local)
-        caller = HookCaller(settings, lambda: node_state.leadership.term, calls.of_hooks)
+        proxies = proxysql_of(
+            settings, inputs.proxysql, node_state, lambda: holder.live and node_state.leadership.local
+        )
+        caller = HookCaller(settings, lambda: node_state.leadership.term, calls.of_hooks, inputs.hooks)
         lost = LostDowntimes(
             consensus,
             node_state,
@@ -281,7 +288,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             executor,
             stops,
             settings.drain_timeout,
-            SideEffectHandlers(inputs.hooks, stores.names, by_kind, caller.call, lost.end),
+            SideEffectHandlers(inputs.hooks(), stores.names, by_kind, caller.call, lost.end),
         )
         app = RecoveryApp(node)
 
@@ -303,6 +310,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             settings.stream_silence,
             take_note,
             lambda leads: holder.note_leadership(leads=leads),
+            keys.apply,
         )
         presence = Presence(consensus, session_id, feeds.able)
         topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server.grpc)
@@ -328,11 +336,12 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
                 holder.run(),
                 presence.run(),
                 stops.run(),
+                apart(keys.run),
                 stores.run(),
                 proxies.run(),
                 lost.run(),
                 *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
-                *((apart(partial(notifier.watch, events)),) if inputs.targets else ()),
+                *((apart(partial(notifier.watch, events)),) if settings.notify_file else ()),
                 report_health(server, feeds, changed),
                 feeds.run(),
             )

@@ -94,7 +94,8 @@ class RecoverySettings(MysqlAccess):
     """A switchover is refused while a transaction with changes is older than this: its rollback may take as long."""
 
     hooks_file: Path | None = None
-    """File with the hooks of recoveries: a `HookConfiguration` in protobuf JSON; read at startup. None: no hooks."""
+    """File with the hooks of recoveries: a `HookConfiguration` in protobuf JSON. What a hook runs or calls is read
+    at each call, the rest at startup. None: no hooks."""
 
     key_value_stores: tuple[StoreUrl, ...] = ()
     """Key-value stores in which the primaries are published, as a JSON list: `consul://host:port`, `etcd://host:port`,

@@ -191,6 +191,7 @@ class InventedReplicas:
         facts: What all of them show instead, by column.
         hostile: How some behave, by port: one of `HOSTILITIES`.
         statements: What one of them was told to do.
+        accepted_count: How many connections they have accepted.
     """
 
     def __init__(self, recorded: Answers, count: int, host: str = "127.0.0.1") -> None:
@@ -201,6 +202,7 @@ class InventedReplicas:
         self.hostile: dict[int, str] = {}
         self.statements: list[str] = []
         self.connections: set[asyncio.Transport] = set()
+        self.accepted_count = 0
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -245,6 +247,7 @@ class _Connection(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._servers.connections.add(transport)
+        self._servers.accepted_count += 1
         port = int(transport.get_extra_info("sockname")[1])
         self._identity = {"server_uuid": uuid_of(port), "server_id": str(port)}
         self._port = port

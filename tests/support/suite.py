@@ -46,6 +46,8 @@ _LONG_TIMERS: Final = {
     "PRIMACY_CONSENSUS_ELECTION_MAX": "1400ms",
 }
 """With two suites and their servers on two cores, a process can wait longer for the CPU than the default lease."""
+_ALLOW_ALL: Final = {"PRIMACY_DISCOVERY_ALLOW_INSTANCES": '["*"]'}
+"""Replicas behind proxies, and scripted ones, are not database processes of this host."""
 
 
 class ServiceProcess:
@@ -248,7 +250,7 @@ class Suite:
             default_timers: Elections and leases are as short as in production.
         """
         self._linked = linked
-        self._settings = {**({} if default_timers else _LONG_TIMERS), **(settings or {})}
+        self._settings = {**_ALLOW_ALL, **({} if default_timers else _LONG_TIMERS), **(settings or {})}
         directory.mkdir(parents=True, exist_ok=True)
         self._options = SuiteOptions(
             data=directory / "nodes",

@@ -97,6 +97,7 @@ KINDS: Final[Mapping[str, Kind]] = {
         Kind("maintenance", ("target",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=30 * DAY_MS),
         Kind("promotion_rule", ("instance",), required=("rule",)),
         Kind("tag", ("instance", "name")),
+        Kind("server_key", ("instance",), required=("fingerprint",)),
         Kind("pool", ("name",)),
         Kind("cluster_name", ("cluster_id",), required=("alias",), check=_check_cluster_name),
         Kind("policy", ("scope",), reason_required=True, check=_check_policy),

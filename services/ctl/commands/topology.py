@@ -21,7 +21,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import json_line
 from services.ctl.pictures.formats import dot, mermaid, svg
 from services.ctl.session import CommandSession, command
-from services.ctl.text import Line, bad, endpoint_text, good, indent, line, plain, strong
+from services.ctl.text import Line, bad, endpoint_text, good, indent, line, plain, strong, warn
 from services.ctl.views.topology import LINES, chosen_clusters, clusters_lines, primaries_lines, topology_lines
 from services.shared.topology.convert import snapshot_from_proto, snapshot_to_proto
 from services.shared.topology.offline_file import problem_of, read_offline_file, read_text
@@ -165,14 +165,20 @@ def _show(session: CommandSession, form: Form, snapshot: topology_pb2.TopologySn
 @command(timeout="60s")
 async def discover(
     session: CommandSession,
-    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Any server of the topology.")],
+    instances: Annotated[list[str], typer.Argument(metavar="HOST:PORT...", help="Servers that you trust.")],
 ) -> Exit:
-    """Discover a topology, starting from one of its servers.
+    """Accept servers, and discover their topologies.
 
-    Each node monitors the servers itself, so every node is asked. Exit code 5 if some of them could not read the
-    server.
+    An accepted server gets the logins of primacy's accounts. Replicas that are not added automatically are listed: name
+    them too. Each node monitors the servers itself, so every node is asked. Exit code 5 if some of them could not read
+    a server.
     """
-    request = discovery_pb2.DiscoverRequest(endpoint=parse_endpoint(instance))
+    endpoints = [parse_endpoint(instance) for instance in instances]
+    return max([await _discover(session, endpoint) for endpoint in endpoints])
+
+
+async def _discover(session: CommandSession, endpoint: topology_pb2.Endpoint) -> Exit:
+    request = discovery_pb2.DiscoverRequest(endpoint=endpoint)
     call = DISCOVERY.call(lambda stub: stub.Discover, request, passed_on=False)
     answers = await session.suite.every(call, await known_nodes(session.suite))
     if all(answer.value is None for answer in answers):
@@ -199,10 +205,13 @@ def discovered_lines(
     failed = [line(bad(str(answer.node)), f": {answer.error}") for answer in answers if answer.error]
     names = {endpoint_text(answer.value.instance.endpoint) for answer in answers if answer.value} - {"-"}
     other = [line(endpoint_text(asked), " is known as ", strong(name)) for name in names - {endpoint_text(asked)}]
+    refusals = (refusal for answer in answers if answer.value for refusal in answer.value.refused)
+    reasons = {endpoint_text(refusal.endpoint): refusal.reason for refusal in refusals}
     return [
         head,
         *indent([line(endpoint_text(endpoint)) for endpoint in discovered]),
         *sorted(other, key=plain),
+        *(line(warn(f"{name} was not added"), f": {reason}") for name, reason in reasons.items()),
         *failed,
     ]
 

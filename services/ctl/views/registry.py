@@ -55,6 +55,10 @@ def _tag(item: registry_pb2.Tag) -> Cells:
     return strong(endpoint_text(item.instance)), f"{item.name}={item.value}" if item.value else item.name
 
 
+def _server_key(item: registry_pb2.ServerKey) -> Cells:
+    return strong(endpoint_text(item.instance)), item.fingerprint
+
+
 def _pool(item: registry_pb2.Pool) -> Cells:
     return strong(item.name), ", ".join(map(endpoint_text, item.instances)) or "empty", _expiry(item)
 
@@ -80,6 +84,7 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
     "Maintenance": (_maintenance, "nothing is in maintenance"),
     "InstancePromotionRule": (_rule, "there are no promotion rules: all instances are neutral"),
     "Tag": (_tag, "there are no tags"),
+    "ServerKey": (_server_key, "no keys are pinned"),
     "Pool": (_pool, "there are no pools"),
     "ClusterName": (_cluster_name, "no cluster has a name"),
     "Setting": (_setting, "there are no settings: the defaults apply"),

@@ -8,7 +8,7 @@ time. MariaDB has no server UUID, so there the process itself must be identified
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -55,8 +55,12 @@ def _facts(instance: Instance) -> tuple[object, ...]:
 class Endpoints:
     """The endpoints of each server. `instances` contains each server under its main endpoint."""
 
-    def __init__(self, instances: Mapping[InstanceKey, Instance]) -> None:
+    def __init__(
+        self, instances: Mapping[InstanceKey, Instance], named_by: Callable[[InstanceKey], Iterable[Instance]]
+    ) -> None:
+        """Create the table; `named_by` returns the instances that refer to an endpoint."""
         self._instances = instances
+        self._named_by = named_by
         self._main: dict[InstanceKey, InstanceKey] = {}
         self._answering: set[InstanceKey] = set()
         self._failing_since: dict[InstanceKey, datetime] = {}
@@ -88,7 +92,7 @@ class Endpoints:
     # Readings.
 
     def note(self, instance: Instance) -> frozenset[InstanceKey]:
-        """Record the identity of an instance; return the replicas that turn out to be connected to this server."""
+        """Record the identity of an instance; return the replicas that may turn out to be connected to this server."""
         name = identity_of(instance)
         if self._names.get(instance.key) == name:
             return frozenset()
@@ -97,6 +101,8 @@ class Endpoints:
             return frozenset()
         self._names[instance.key] = name
         self._named.setdefault(name, set()).add(instance.key)
+        if instance.flavor is Flavor.MARIADB:
+            return frozenset(map(self.known_as, instance.reported_replicas))
         return frozenset(self._awaited.pop(instance.server_uuid, ()))
 
     def note_own(self, key: InstanceKey, failed_time: datetime | None) -> None:
@@ -114,15 +120,19 @@ class Endpoints:
         """Return whether the server at an endpoint is the known instance with the same identity.
 
         If the process may have ended, this is uncertain. Then the result is true if the endpoint led to the instance
-        before. On MySQL it is also true if the instance no longer responds, because it may have moved. A copy of its
-        data directory looks the same until the next probe.
+        before, from here or, on MariaDB, from a replica. On MySQL it is also true if the instance no longer responds,
+        because it may have moved. A copy of its data directory looks the same until the next probe.
         """
         known = self._instances[key]
         same = is_same_server(known, probed)
-        if same is None:
-            moved = probed.flavor is not Flavor.MARIADB and known.reading.has_failed
-            return moved or self._main.get(probed.key) == key
-        return same
+        if same is not None:
+            return same
+        if self._main.get(probed.key) == key:
+            return True
+        if probed.flavor is not Flavor.MARIADB:
+            return known.reading.has_failed
+        channels = (channel for replica in self._named_by(probed.key) for channel in replica.channels)
+        return any(channel.source == key and channel.endpoint == probed.key for channel in channels)
 
     def server_at(self, probed: Instance) -> InstanceKey | None:
         """Return the instance with another main endpoint whose server has responded; None = there is none."""
@@ -202,7 +212,28 @@ class Endpoints:
         for channel in replica.channels:
             if channel.source_uuid and not self.with_uuid(channel.source_uuid):
                 self._awaited.setdefault(channel.source_uuid, set()).add(replica.key)
-        return with_sources(replica, self)
+        return with_sources(replica, self, self._listing(replica) if replica.flavor is Flavor.MARIADB else ())
+
+    def _listing(self, replica: Instance) -> Collection[Instance]:
+        """Return the instances that list a replica with its server id and an endpoint of it, if a source is unread."""
+        if all(self.uuid_of(self.known_as(channel.endpoint)) for channel in replica.channels):
+            return ()
+        known = self.at(replica.key) or replica
+        hosts = (*known.addresses, *((replica.settings.report_host,) if replica.settings is not None else ()))
+        endpoints = {replica.key, known.key, *known.other_endpoints}
+        endpoints |= {InstanceKey.reported(host, replica.key.port) for host in hosts if host}
+        return {
+            source.key: source
+            for endpoint in endpoints
+            for source in self._named_by(endpoint)
+            if any(
+                report.key == endpoint and report.server_id == replica.server_id for report in source.replica_reports
+            )
+        }.values()
+
+    def at(self, endpoint: InstanceKey) -> Instance | None:
+        """Return the instance at an endpoint; None = unknown."""
+        return self._instances.get(self.known_as(endpoint))
 
     def uuid_of(self, key: InstanceKey) -> str:
         """Return the server UUID of an instance; empty if it was never read."""

@@ -191,8 +191,6 @@ AT_ONCE: Final = 50
 PER_SECOND: Final = 2
 """How many of them are added immediately, and how many more each second. The first probe of a server takes ten times
 the CPU time of later ones, so many at once would delay the failovers of all clusters."""
-INTRODUCTION_NS: Final = 600 * 1_000_000_000
-"""How long the replicas of a server are added after an operator has named it and it has responded."""
 OnRefused = Callable[[InstanceKey, str], None]
 
 
@@ -213,8 +211,6 @@ class Frontier:
         self._filters = filters
         self._seeds = frozenset(seeds)
         self._on_refused = on_refused
-        self._requested = set(self._seeds - topology.instances.keys())  # By an operator, and not read since then.
-        self._introduces_until_ns: dict[InstanceKey, int] = {}
         self._known_first = set(topology.instances)  # Restored from the store, or requested by an operator.
         self._named_in: dict[InstanceKey, str] = {}  # The cluster whose servers reported an endpoint.
         self._brought_in: Counter[str] = Counter()
@@ -234,7 +230,17 @@ class Frontier:
     @property
     def refused(self) -> Mapping[InstanceKey, str]:
         """The ignored endpoints, with the reason."""
-        return self._refused
+        return {key: reason for key, reason in self._refused.items() if not self._is_known_replica(key)}
+
+    def _is_known_replica(self, key: InstanceKey) -> bool:
+        """Return whether an endpoint is only reported for replicas that are known under other endpoints."""
+        matches = [
+            any(is_reported_as(replica, report) for replica in self._topology.replicas(source.key))
+            for source in self._topology.named_by(key)
+            for report in source.replica_reports
+            if report.key == key and not report.idle
+        ]
+        return bool(matches) and all(matches)
 
     def is_followed(self, key: InstanceKey) -> bool:
         """Return whether an endpoint is probed, known or not."""
@@ -267,14 +273,9 @@ class Frontier:
             raise EndpointIgnored(str(key), reason)
         self._forgotten.remove(key)
         self._known_first.add(key)
-        self.introduce(key)
         if key not in self._topology.instances:
             self._tried_out.add(key)
             self._unseen.add(key)
-
-    def introduce(self, key: InstanceKey) -> None:
-        """Follow the replicas that a server reports in the next ten minutes, because an operator has named it."""
-        self._requested.add(self._topology.endpoints.known_as(key))
 
     def ask_for(self, key: InstanceKey) -> None:
         """Probe an endpoint repeatedly until it is dropped.
@@ -294,7 +295,6 @@ class Frontier:
         """Stop probing an endpoint."""
         self.settle(key)
         self._known_first.discard(key)
-        self._introduces_until_ns.pop(key, None)
         if (cluster_id := self._named_in.pop(key, None)) is not None:
             self._brought_in[cluster_id] -= 1
         self._asked_for.discard(key)
@@ -311,14 +311,9 @@ class Frontier:
         self._dismissed.add(uuid or self._topology.missing_primaries().get(key, ""))
 
     def published(self, now_ns: int) -> list[InstanceKey]:
-        """Return the endpoints of published primaries that this node does not know or probe yet, unlike other nodes.
-
-        Their replicas are added as if an operator had named the primary, because this node may be the next leader.
-        """
+        """Return the endpoints of published primaries that this node does not know or probe yet."""
         unknown = [key for key in self._published() if not self.is_followed(key) and not self.is_filtered(key)]
-        allowed = self._forgotten.allowed(unknown, now_ns)
-        self._requested.update(allowed)
-        return allowed
+        return self._forgotten.allowed(unknown, now_ns)
 
     def _published(self) -> set[InstanceKey]:
         return {key for key, uuid in self._topology.missing_primaries().items() if uuid not in self._dismissed}
@@ -343,16 +338,13 @@ class Frontier:
     def ahead(self, instance: Instance, now_ns: int) -> list[InstanceKey]:
         """Return the endpoints that an instance refers to and that must be probed next."""
         begun_ns = self._begun_ns.setdefault(instance.cluster_id, now_ns)
-        if self._requested and (requested := self._requested & {instance.key, *instance.other_endpoints}):
-            self._requested -= requested
-            self._introduces_until_ns[instance.key] = now_ns + INTRODUCTION_NS
         neighbours = self._topology.neighbours(instance.key)
         if all(map(self.is_followed, neighbours)) or not self._is_anchored(instance):
             return []
         unknown = [
             key
             for key in neighbours
-            if not self.is_followed(key) and not self._refuse(key, self._why_not_followed(key, instance, now_ns))
+            if not self.is_followed(key) and not self._refuse(key, self._why_not_followed(key, instance))
         ]
         allowed = self._forgotten.allowed(unknown, now_ns)
         room = max(MOST_OF_CLUSTER - self._brought_in[instance.cluster_id], 0)
@@ -364,8 +356,6 @@ class Frontier:
         room = min(room, max(by_now - self._brought_in[instance.cluster_id], 0))  # The others wait for the next probe.
         self._named_in |= dict.fromkeys(allowed[:room], instance.cluster_id)
         self._brought_in[instance.cluster_id] += len(allowed[:room])
-        if (until_ns := self._introduces_until_ns.get(instance.key)) is not None:
-            self._introduces_until_ns |= dict.fromkeys(allowed[:room], until_ns)
         return allowed[:room]
 
     def unread(self, instance: Instance, failures: Mapping[InstanceKey, ProbeFailure]) -> tuple[UnreadEndpoint, ...]:
@@ -381,22 +371,21 @@ class Frontier:
     def is_seed(self, key: InstanceKey) -> bool:
         return key in self._seeds
 
-    def _why_not_followed(self, key: InstanceKey, named_by: Instance, now_ns: int) -> str:
+    def _why_not_followed(self, key: InstanceKey, named_by: Instance) -> str:
         """Return why an endpoint that an instance reports is ignored; empty = it is not.
 
         A server's own configuration names its sources and the members of its group. But each account that may replicate
-        can register a replica, which would then be asked to authenticate primacy's accounts.
+        can register a replica and read the binary log for it, so no report proves that a replica is genuine. Every
+        server that is followed gets the logins of discovery and recovery, and can request their passwords.
         """
         if reason := self._filters.refusal_from(key, named_by):
             return reason
         if _is_only_registered(key, named_by):
             return f"{named_by.key} does not send it a binary log: `primacy discover {key}` adds it"
         is_genuine = self._filters.is_genuine
-        if is_genuine is None or key not in named_by.reported_replicas or key in named_by.sources:
+        if is_genuine is None or key not in named_by.reported_replicas or key in named_by.sources or is_genuine(key):
             return ""
-        if now_ns < self._introduces_until_ns.get(named_by.key, 0) or is_genuine(key):
-            return ""
-        return f"a new replica of {named_by.key}, which does not prove its identity: `primacy discover {key}` adds it"
+        return f"a replica of {named_by.key} that no operator has accepted: `primacy discover {key}` adds it"
 
     def _is_anchored(self, instance: Instance) -> bool:
         """Return whether the endpoints that an instance reports are added.

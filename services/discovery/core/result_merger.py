@@ -93,7 +93,10 @@ class ResultMerger:
         left = self._endpoints.known_as(key)
         awaiting = self._endpoints.note(probed)
         self._endpoints.note_own(key, None)
-        if left == key and not awaiting:  # The usual case.
+        known = self._topology.instances.get(key)
+        aliases = [channel.configured_source for channel in probed.channels if channel.configured_source is not None]
+        resolved = bool(aliases) and known is not None and known.sources != probed.sources
+        if left == key and not awaiting and not resolved:  # The usual case.
             return self._topology.apply(result)
         changes = Gathered()
         if left != key:  # The endpoint now leads to another server.
@@ -101,6 +104,7 @@ class ResultMerger:
             self._endpoints.note(probed)
         changes.add(self._topology.apply(result))
         changes.add(self._point((*awaiting, *(replica.key for replica in self._topology.replicas(left))), now))
+        changes.add(self._forget_unread(aliases, now))
         return changes.delta()
 
     def _take_further(self, home: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
@@ -141,8 +145,14 @@ class ResultMerger:
             if known is None:
                 continue
             changes.add(self._topology.point(self._endpoints.with_sources(known), now))
-            for source in known.sources:
-                left = self._topology.instances.get(source)
-                if left is not None and not left.server_uuid and not self._topology.replicas(source):
-                    changes.add(self._topology.forget(source, now))
+            changes.add(self._forget_unread(known.sources, now))
+        return changes.delta()
+
+    def _forget_unread(self, sources: Iterable[InstanceKey], now: datetime) -> Delta:
+        """Remove those of some former sources that were never read and have no replicas."""
+        changes = Gathered()
+        for source in sources:
+            left = self._topology.instances.get(source)
+            if left is not None and not left.server_uuid and not self._topology.replicas(source):
+                changes.add(self._topology.forget(source, now))
         return changes.delta()

@@ -96,7 +96,7 @@ class Topology:
             self._annotations.remember(instance)
             if instance.usual_acknowledgement_count:
                 self._acknowledgements[instance.cluster_id] = instance.usual_acknowledgement_count
-        self.endpoints = Endpoints(self.instances)
+        self.endpoints = Endpoints(self.instances, self.named_by)
         self._membership.place(set(self.instances))
         self._clusters.derive(self._membership.cluster_ids)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -166,6 +167,17 @@ class ConsensusClient:
         request = registry_pb2.EndDowntimeRequest(request_id=request_id, owner=owner, reason=reason, target=target)
         call = self.registry.EndDowntime(request, timeout=_WRITE_TIMEOUT_S, metadata=forwarded_caller())
         await _call("", call)
+
+    async def pin_server_key(self, node: str, instance: InstanceKey, fingerprint: str) -> None:
+        """Pin the key of a server; raise `JournalRefused` if another one is pinned, or `JournalUnavailable`."""
+        request = registry_pb2.PinServerKeyRequest(
+            request_id=str(uuid.uuid4()),
+            owner=node or "recovery",
+            instance=key_to_proto(instance),
+            fingerprint=fingerprint,
+            force=True,
+        )
+        await _call("", self.registry.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
 
     async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
         request = pb.AcknowledgeRecoveriesRequest(owner=owner, comment=comment)

@@ -23,6 +23,7 @@ from services.recovery.core.model.recovery import Record
 from services.recovery.core.positions import executed
 from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
 from services.recovery.node.state import NodeState
+from services.shared.registry.items import changes_registry
 from services.shared.runtime.grpc_client import follow, resubscribe
 from services.shared.topology.convert import (
     cluster_from_proto,
@@ -53,17 +54,20 @@ class Feeds:
         silence: timedelta,
         changed: Callable[[], None],
         led: Callable[[bool], None],
+        apply_keys: Callable[[registry_pb2.WatchRegistryResponse, bool], None] = lambda _message, _first: None,
     ) -> None:
         """Create the streams.
 
         Args:
             changed: Called when the state, or the health of a stream, has changed.
             led: Called with whether the local member is the leader and holds the leader lease.
+            apply_keys: Called with each message of the registry, and whether it is the first of its stream.
         """
         self._node_state = node_state
         self._silence = silence
         self._changed = changed
         self._led = led
+        self._apply_keys = apply_keys
         self._misplaced: InstanceKey | None = None
         self._follower = TopologyFollower()
         self._is_topology_known = False
@@ -189,7 +193,8 @@ class Feeds:
             self._changed()
 
     def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
-        if first or message.changed or message.removed:
+        self._apply_keys(message, first)
+        if first or changes_registry(message) or "registry" not in self._node_state.synced:
             registry = self._node_state.registry.after(message, first=first)
             self._node_state.change_registry(registry, complete=message.complete)
             self._changed()

@@ -14,14 +14,19 @@ from typing import Final, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.health.readiness import login_failed, privileges_missing, replication_account_missing
+from services.recovery.core.health.readiness import (
+    key_changed,
+    login_failed,
+    privileges_missing,
+    replication_account_missing,
+)
 from services.recovery.execute.queries import lacks_replication_account
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import describe
 from services.recovery.execute.waiting import TimeLimit
 from services.recovery.node.node import RecoveryNode
-from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
@@ -174,6 +179,8 @@ class LoginChecks:
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
                 if lacks_replication_account(session, self._settings.credentials, server):
                     return replication_account_missing(self._node.name, server.key)
+        except KeyRefused:
+            return key_changed(self._node.name, server.key)
         except MysqlError as error:
             return login_failed(self._node.name, server.key, describe(error))
         except (LookupError, ValueError, OSError) as error:  # One server must not end the checks of the others.

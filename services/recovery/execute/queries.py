@@ -14,7 +14,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -311,7 +311,12 @@ class ReplicationAccount:
     """A replication account; its text representation never has the password."""
 
     user: str
-    password: str = field(repr=False)
+    secret: str | Callable[[], str] = field(repr=False)
+    """The password, or a function that returns the current one."""
+
+    @property
+    def password(self) -> str:
+        return self.secret if isinstance(self.secret, str) else self.secret()
 
 
 @dataclass(frozen=True, slots=True)

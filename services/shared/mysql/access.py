@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import ssl
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
 from pydantic import BeforeValidator, model_validator
 
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.settings import Duration, ServiceSettings
 from services.shared.runtime.values import read_secret
 
@@ -65,8 +65,8 @@ class MysqlAccess(ServiceSettings):
     mysql_verified_only: bool | None = None
     """Send the password only to a server with a verified certificate or the key in `mysql_server_key_file`.
     Otherwise, a server that does not have the password in its cache gets it encrypted with a key that it supplies
-    itself. None: on if a CA file or a server key is configured; if not, known servers in private networks need no
-    proof. `true` also keeps replicas from requesting the key of a new source."""
+    itself, which recovery pins. None: on if a CA file or a server key is configured, and outside private networks.
+    `true` also keeps replicas from requesting the key of a new source."""
 
     @model_validator(mode="after")
     def _check_tls_files(self) -> Self:
@@ -87,20 +87,25 @@ class MysqlAccess(ServiceSettings):
         """Whether there is no connection to a server without a verified certificate."""
         return self.mysql_tls == "required" and self.mysql_tls_ca_file is not None
 
+    def _tls_context(self) -> ssl.SSLContext:
+        context = tls_context(self.mysql_tls_ca_file, verify_names=self.mysql_tls_verify_names)
+        if self.mysql_tls_cert_file is not None:
+            context.load_cert_chain(self.mysql_tls_cert_file, self.mysql_tls_key_file)
+        return context
+
     def connection(self, connect_timeout: Duration) -> ConnectionSettings:
         """Return the connection settings; raise `OSError` if a password, key or certificate cannot be read."""
-        context = None
-        if self.mysql_tls != "off":
-            context = tls_context(self.mysql_tls_ca_file, verify_names=self.mysql_tls_verify_names)
-            if self.mysql_tls_cert_file is not None:
-                context.load_cert_chain(self.mysql_tls_cert_file, self.mysql_tls_key_file)
+        tls_files = filter(None, (self.mysql_tls_ca_file, self.mysql_tls_cert_file, self.mysql_tls_key_file))
+        read_tls = None if self.mysql_tls == "off" else Reloading(self._tls_context, *tls_files)
         key_file = self.mysql_server_key_file
-        read_password = None if self.mysql_password_file is None else partial(read_secret, self.mysql_password_file)
+        file = self.mysql_password_file
+        read_password = None if file is None else Reloading(lambda: read_secret(file), file)
         return ConnectionSettings(
             self.mysql_user,
             "" if read_password is None else read_password(),
             read_password=read_password,
-            tls=context,
+            tls=None if read_tls is None else read_tls(),
+            read_tls=read_tls,
             tls_required=self.mysql_tls == "required",
             verified_only=self.gives_password_to_verified_only,
             channels_may_request_keys=self.mysql_verified_only is not True,

@@ -1,14 +1,15 @@
 """PyMySQL's connection, hardened against hostile or broken servers.
 
-Discovery connects to every endpoint that a server reports. So any account that may register as a replica can make
-discovery connect to a server of its choice. PyMySQL itself would let such a server switch to `mysql_clear_password`,
-and would read responses of any size.
+A server may be compromised, or another program may have taken its address. PyMySQL itself would let it switch to
+`mysql_clear_password`, and would read responses of any size.
 """
 
 from __future__ import annotations
 
+import hashlib
 import ipaddress
 import time
+from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final, cast
 
@@ -21,6 +22,8 @@ _Connection: Any = pymysql.Connection  # The type stubs lack the overridden memb
 
 TOO_LONG: Final = 2020
 """MySQL's error number for a response that exceeds the client's limit."""
+KEY_REFUSED: Final = 2062
+"""MySQL's error number for an insecure call; here, the key of a server is not a pinned one."""
 
 _LOST: Final = 2013
 _REST_S: Final = 2.0
@@ -28,12 +31,19 @@ _REST_S: Final = 2.0
 byte now and then would block a thread forever. The longest answer takes a tenth of that."""
 
 _NATIVE: Final = "mysql_native_password"
-_METHODS: Final = frozenset({_NATIVE, "caching_sha2_password", "client_ed25519"})
+_SHA2: Final = "caching_sha2_password"
+_METHODS: Final = frozenset({_NATIVE, _SHA2, "client_ed25519"})
 """Challenge-response methods: the server does not learn the password from the response."""
 _NOT_LOADED: Final = 2059
 _NOT_SECURE: Final = 2061
 _WANT_KEY: Final = b"\x02"
 """`caching_sha2_password`: the client requests the public key for encrypting the password."""
+_SHOW_KEY: Final = "SHOW GLOBAL STATUS LIKE 'Caching_sha2_password_rsa_public_key'"
+
+
+def _rsa_fingerprint(pem: bytes) -> str:
+    """Return the fingerprint of a public key: the digest of the text in the server's `public_key.pem`."""
+    return "rsa:" + hashlib.sha256(pem.strip() + b"\n").hexdigest()
 
 
 def may_be_unverified(address: str, *, verified_only: bool | None) -> bool:
@@ -64,16 +74,22 @@ class Client(_Connection):  # type: ignore[misc]
     _next_seq_id: int
     _read_timeout: float
 
-    def __init__(self, *, verified_only: bool | None, tls_required: bool, **options: Any) -> None:
+    def __init__(
+        self, *, verified_only: bool | None, tls_required: bool, verify_key: Callable[[str], str], **options: Any
+    ) -> None:
         """Create a connection; `connect` opens it.
 
         Args:
             verified_only: Send the password only to a server with a verified certificate, or whose key is given as
                 `server_public_key`. False: accept a key that the server supplies. None: accept it in private networks.
             tls_required: If there is a TLS context, refuse servers without TLS.
+            verify_key: Returns why a key that the server supplies is refused, by its fingerprint; empty = it is not.
             **options: Options of PyMySQL.
         """
         self._verified_only = verified_only
+        self._verify_key = verify_key
+        self._key_requested = False
+        self._uses_sha2 = False
         self._encrypted = False
         self._received = 0
         self._described = 0
@@ -83,13 +99,41 @@ class Client(_Connection):  # type: ignore[misc]
 
     @property
     def _secure(self) -> bool:
-        """Whether PyMySQL may send the password in clear text."""
-        verifies = bool(getattr(self, "ctx", None) and self.ctx.verify_mode)
-        return self._encrypted and (verifies or self._may_be_unverified)
+        """Whether PyMySQL may send the password in clear text; it reads this only when it is about to."""
+        if not self._encrypted or self.ctx.verify_mode:
+            return self._encrypted
+        if self._may_be_unverified:
+            self._require_key(self.fingerprint())
+        return self._may_be_unverified
 
     @_secure.setter
     def _secure(self, encrypted: bool) -> None:
         self._encrypted = encrypted
+
+    @property
+    def server_public_key(self) -> bytes | None:
+        """The key with which PyMySQL encrypts the password: the configured one, or one that the server supplies."""
+        return self._public_key
+
+    @server_public_key.setter
+    def server_public_key(self, pem: bytes | None) -> None:
+        if self._key_requested:
+            self._require_key(_rsa_fingerprint(pem or b""))
+        self._public_key = pem
+
+    def _require_key(self, fingerprint: str) -> None:
+        if refusal := self._verify_key(fingerprint):
+            raise pymysql.OperationalError(KEY_REFUSED, refusal)
+
+    def fingerprint(self) -> str:
+        """Return the fingerprint of the key that would protect the password; without TLS, only after the login."""
+        if self._encrypted:
+            return "tls:" + hashlib.sha256(self._sock.getpeercert(binary_form=True)).hexdigest()
+        if not self._uses_sha2:
+            return "none"
+        self.query(_SHOW_KEY)
+        pem = next((row[1] for row in self._result.rows or ()), "")
+        return _rsa_fingerprint(str(pem).encode()) if pem else "none"
 
     @property
     def _may_be_unverified(self) -> bool:
@@ -128,11 +172,13 @@ class Client(_Connection):  # type: ignore[misc]
                 "the server requests the password in clear text, and its identity is not verified: use TLS with "
                 "mysql_tls_ca_file, set mysql_server_key_file, or set mysql_verified_only=false",
             )
+        self._key_requested |= payload == _WANT_KEY
         super().write_packet(payload)
 
     def _request_authentication(self) -> None:
         if self._auth_plugin_name not in _METHODS:
             self._auth_plugin_name = _NATIVE  # The server then requests the authentication method of the account.
+        self._uses_sha2 = self._auth_plugin_name == _SHA2
         super()._request_authentication()
 
     def _process_auth(self, plugin_name: bytes, auth_packet: Any, handler: Any = None) -> Any:
@@ -141,6 +187,7 @@ class Client(_Connection):  # type: ignore[misc]
             raise pymysql.OperationalError(
                 _NOT_LOADED, f"the server requests authentication by {method[:64]!r}, which could reveal the password"
             )
+        self._uses_sha2 |= method == _SHA2
         return super()._process_auth(plugin_name, auth_packet, handler)
 
     def _read_packet(self, packet_type: Any = MysqlPacket) -> Any:

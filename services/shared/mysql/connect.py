@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import lru_cache, partial
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 import pymysql
 from pymysql.constants import CLIENT, COMMAND
@@ -73,6 +73,16 @@ class AnswerPending(Exception):
     """The response is not complete yet, and the caller did not want to wait."""
 
 
+class KeyPins(Protocol):
+    """The keys that servers had at the first login; thread-safe."""
+
+    def is_pinned(self, server: InstanceKey) -> bool:
+        """Return whether a key is pinned for a server."""
+
+    def verify(self, server: InstanceKey, fingerprint: str) -> str:
+        """Return why a server with this key must not get the password, empty = it may; its first key is pinned."""
+
+
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
     """Options that are the same for many servers.
@@ -93,7 +103,9 @@ class ConnectionSettings:
         server_defaults: For operators' statements: use the server's time zone and SQL mode.
         multi_statements: The server accepts several statements in one command, as `ask` and `read_each` send them. Only
             for read-only sessions: elsewhere an injected statement must be refused.
-        read_password: Reads the password again, so that a rotation needs no restart; None: it never changes.
+        read_password: Returns the current password; None: it never changes.
+        read_tls: Returns the current TLS context; None: it never changes.
+        pins: Checks the keys that unverified servers supply; None: any key is accepted.
     """
 
     user: str
@@ -112,13 +124,12 @@ class ConnectionSettings:
     server_defaults: bool = False
     multi_statements: bool = False
     read_password: Callable[[], str] | None = field(default=None, compare=False)
+    read_tls: Callable[[], ssl.SSLContext] | None = field(default=None, compare=False)
+    pins: KeyPins | None = field(default=None, compare=False)
 
     def current_password(self) -> str:
-        """Return the password for a new login; the initial one while its file is missing or empty, as in a rewrite."""
-        with suppress(OSError, UnicodeError):
-            if self.read_password is not None:
-                return self.read_password() or self.password
-        return self.password
+        """Return the password for a new login."""
+        return self.password if self.read_password is None else self.read_password()
 
 
 _SET_NAMES: Final = "SET NAMES utf8mb4"
@@ -205,6 +216,10 @@ class MysqlConnection:
             self._link.send_commands(b"".join(map(_command, set_up)))
             for _ in set_up:
                 self._link.read_rows()
+            pins = self._settings.pins
+            if pins is not None and not self._settings.verified_only and not pins.is_pinned(self.key):
+                # This login did not need the key. The first one that does may already reach another server.
+                pins.verify(self.key, self._link.fingerprint())
         except _CLIENT_FAILURES as error:
             greeted = bool(getattr(self._link, "server_version", ""))
             self.close()
@@ -218,6 +233,7 @@ class MysqlConnection:
         return Client(
             verified_only=settings.verified_only,
             tls_required=settings.tls_required,
+            verify_key=lambda fingerprint: settings.pins.verify(self.key, fingerprint) if settings.pins else "",
             server_public_key=settings.server_key or None,
             host=self.key.host,
             port=self.key.port,
@@ -227,7 +243,7 @@ class MysqlConnection:
             connect_timeout=settings.connect_timeout.total_seconds(),
             read_timeout=settings.read_timeout.total_seconds(),
             write_timeout=settings.write_timeout.total_seconds(),
-            ssl=settings.tls,
+            ssl=settings.tls if settings.read_tls is None else settings.read_tls(),
             ssl_disabled=settings.tls is None,
             client_flag=CLIENT.MULTI_STATEMENTS if settings.multi_statements else 0,
             program_name=settings.program_name,

@@ -12,7 +12,7 @@ from typing import Final
 
 import pymysql
 
-from services.shared.mysql.client import TOO_LONG
+from services.shared.mysql.client import KEY_REFUSED, TOO_LONG
 from services.shared.mysql.results import Row
 
 _ACCESS_DENIED: Final = frozenset({1044, 1045, 1129, 1130, 1698, 1820, 1862, 2059, 2061, 3118, 3955, 4151})
@@ -48,6 +48,10 @@ class MysqlError(Exception):
 
 class AccessDenied(MysqlError):
     """The server refused the account."""
+
+
+class KeyRefused(AccessDenied):
+    """The server requested the password with a key that is not pinned, and did not get it."""
 
 
 class PrivilegeMissing(MysqlError):
@@ -117,6 +121,7 @@ def error_kind(number: int) -> type[MysqlError]:
     """Return the class of errors with a number."""
     for numbers, kind in (
         (_ACCESS_DENIED, AccessDenied),
+        ({KEY_REFUSED}, KeyRefused),
         (_PRIVILEGE_MISSING, PrivilegeMissing),
         (_UNREACHABLE, ServerUnreachable),
         (_LOST, ConnectionLost),

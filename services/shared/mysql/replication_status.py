@@ -148,6 +148,7 @@ def _channel(row: Row) -> ReplicationChannel:
         name=_quotable(row.get("Channel_Name") or row.get("Connection_name")),
         source=InstanceKey.reported(_text(_renamed(row, "Source_Host")), _number(_renamed(row, "Source_Port"))),
         source_uuid=_text(_renamed(row, "Source_UUID")).lower()[:_UUID_LENGTH],
+        source_server_id=_number(row.get("Master_Server_Id")) if using_gtid else 0,
         io_state=_IO_STATES.get(_text(_renamed(row, "Replica_IO_Running")).lower(), ThreadState.UNKNOWN),
         sql_state=_SQL_STATES.get(_text(_renamed(row, "Replica_SQL_Running")).lower(), ThreadState.UNKNOWN),
         io_errno=_number(row.get("Last_IO_Errno")),

@@ -64,6 +64,11 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
 """Attribute of `Registry` and key there, by field of `RegistryItem`."""
 
 
+def changes_registry(message: pb.WatchRegistryResponse) -> bool:
+    """Return whether a message has items that `Registry` keeps; only recovery's logins need the keys of servers."""
+    return any(item.WhichOneof("item") in _PLACES for item in (*message.changed, *message.removed))
+
+
 @dataclass(frozen=True)
 class Registry:
     """The items of the registry, by key. The messages are shared: do not change them.
@@ -94,7 +99,7 @@ class Registry:
         for item, stays in (*((item, False) for item in message.removed), *((item, True) for item in message.changed)):
             kind = item.WhichOneof("item")
             if kind is None or kind not in _PLACES:
-                continue  # A later version added this kind.
+                continue  # The key of a server, or a kind that a later version added.
             (name, key_of), value = _PLACES[kind], getattr(item, kind)
             table = tables.setdefault(name, dict(getattr(before, name)))
             table.pop(key_of(value), None)

@@ -26,6 +26,7 @@ from services.shared.runtime.errors import DomainError, InvalidField
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.identification import UNKNOWN, Identity, address_of, identity_of_caller, service_user
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
+from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.roles import REQUIRED, Role, Roles, TokenRefused
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.topology.requests import key_from_request
@@ -63,23 +64,17 @@ class RolesFile:
 
     def __init__(self, path: Path | None) -> None:
         """Read the file, or raise `OSError` or `ValueError`; without a file, no caller has a role."""
-        self._path = path
-        self._changed = 0 if path is None else path.stat().st_mtime_ns
-        self._roles = Roles() if path is None else Roles.parse(path.read_text(encoding="utf-8"))
+        self._load: Callable[[], Roles] = (
+            Roles if path is None else Reloading(lambda: Roles.parse(path.read_text(encoding="utf-8")), path)
+        )
+        self._roles = self._load()
         self._read_again_at = time.monotonic() + _REREAD_S
 
     def roles(self) -> Roles:
         """Return the roles, which are at most a second old."""
-        if self._path is not None and time.monotonic() >= self._read_again_at:
+        if time.monotonic() >= self._read_again_at:
             self._read_again_at = time.monotonic() + _REREAD_S
-            try:
-                changed = self._path.stat().st_mtime_ns
-                if changed != self._changed:
-                    self._changed = changed
-                    self._roles = Roles.parse(self._path.read_text(encoding="utf-8"))
-                    log.info("roles.read", extra={"file": str(self._path)})
-            except (OSError, ValueError) as error:
-                log.error("roles.unusable", extra={"file": str(self._path), "problem": str(error)})
+            self._roles = self._load()
         return self._roles
 
 

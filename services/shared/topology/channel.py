@@ -136,6 +136,7 @@ class ReplicationChannel(Value, frozen=True):
     between_transactions: bool = False
     configured_source: InstanceKey | None = None
     """The configured endpoint, if the source is known under a different one."""
+    source_server_id: int = 0
 
     @property
     def endpoint(self) -> InstanceKey:

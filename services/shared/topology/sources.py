@@ -27,6 +27,10 @@ class Servers(Protocol):
         """Return the endpoint under which a server is listed; the given one if it is unknown."""
         ...
 
+    def at(self, endpoint: InstanceKey) -> Instance | None:
+        """Return the instance at an endpoint; None = unknown."""
+        ...
+
     def uuid_of(self, key: InstanceKey) -> str:
         """Return the server UUID of an instance; empty = never read."""
         ...
@@ -36,12 +40,17 @@ class Servers(Protocol):
         ...
 
 
-def source_of(replica: InstanceKey, channel: ReplicationChannel, servers: Servers) -> InstanceKey:
+def source_of(
+    replica: InstanceKey, channel: ReplicationChannel, servers: Servers, listed_by: Collection[Instance] = ()
+) -> InstanceKey:
     """Return the source of a channel: the server of its last connection, else the server at its endpoint.
 
     The endpoint may lead to another server from here than from the replica, or may not be reachable from here at all.
     The server UUID is that of the last connection; MySQL clears it when another endpoint is configured. A loopback
     address means the host of the replica, not this one.
+
+    Args:
+        listed_by: The MariaDB servers that list the replica among theirs.
     """
     if not channel.names_source:
         return channel.source
@@ -49,21 +58,55 @@ def source_of(replica: InstanceKey, channel: ReplicationChannel, servers: Server
     if endpoint.is_loopback and not replica.is_loopback and endpoint.port != replica.port:
         endpoint = InstanceKey(replica.host, endpoint.port)
     there = servers.known_as(endpoint)
+    if channel.using_gtid and not servers.uuid_of(there):  # Only MariaDB reports `Using_Gtid`.
+        return _mariadb_source(replica, channel, servers, listed_by) or there
     if not channel.source_uuid or servers.uuid_of(there) == channel.source_uuid:
         return there
     known = servers.with_uuid(channel.source_uuid)
     return next(iter(known)) if len(known) == 1 and replica not in known else there
 
 
-def with_sources(replica: Instance, servers: Servers) -> Instance:
-    """Return a replica whose channels refer to their sources by the listed endpoints."""
-    if all(source_of(replica.key, channel, servers) == channel.source for channel in replica.channels):
+def _mariadb_source(
+    replica: InstanceKey, channel: ReplicationChannel, servers: Servers, listed_by: Collection[Instance]
+) -> InstanceKey | None:
+    """Return the known server behind an endpoint at which none was read; None = there is no evidence.
+
+    MariaDB has no server UUID, and server ids repeat in other clusters. So both ends must agree: the source lists the
+    replica, and the channel has its server id and reads its current binary log. A source does not list a disconnected
+    replica, so the result holds until the channel has another endpoint, or has connected to another server id.
+    """
+    agreeing = [
+        source.key
+        for source in listed_by
+        if source.server_id == channel.source_server_id
+        and source.binlog_position is not None
+        and channel.read_position is not None
+        and source.binlog_position.file == channel.read_position.file
+    ]
+    if len(agreeing) == 1:
+        return agreeing[0]
+    known = servers.at(replica)
+    for before in known.channels if known is not None else ():
+        source = servers.at(before.source)
+        if (
+            source is not None
+            and before.endpoint == channel.endpoint
+            and channel.source_server_id in (0, source.server_id)
+        ):
+            return source.key
+    return None
+
+
+def with_sources(replica: Instance, servers: Servers, listed_by: Collection[Instance] = ()) -> Instance:
+    """Return a replica whose channels refer to their sources by the listed endpoints; see `source_of`."""
+    sources = [source_of(replica.key, channel, servers, listed_by) for channel in replica.channels]
+    if sources == [channel.source for channel in replica.channels]:
         return replica
-    return altered(replica, channels=tuple(_resolved(replica.key, channel, servers) for channel in replica.channels))
+    return altered(replica, channels=tuple(map(_resolved, replica.channels, sources)))
 
 
-def _resolved(replica: InstanceKey, channel: ReplicationChannel, servers: Servers) -> ReplicationChannel:
-    source, endpoint = source_of(replica, channel, servers), channel.endpoint
+def _resolved(channel: ReplicationChannel, source: InstanceKey) -> ReplicationChannel:
+    endpoint = channel.endpoint
     return altered(channel, source=source, configured_source=None if source == endpoint else endpoint)
 
 

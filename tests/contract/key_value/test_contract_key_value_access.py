@@ -82,7 +82,7 @@ async def test_etcd_by_tls_with_an_account(tmp_path: Path) -> None:
     certificate = Authority(tmp_path / "ours").issue("localhost")
     strangers = Authority(tmp_path / "theirs").issue("localhost")
     kind = replace(kind_of("etcd"), command=partial(etcd_by_tls, certificate))
-    known = StoreAccess(TIMEOUT, certificate.ca, etcd_account=EtcdAccount("root", PASSWORD))
+    known = StoreAccess(TIMEOUT, certificate.ca, etcd_account=EtcdAccount("root", lambda: PASSWORD))
     async with StoreServer(kind, tmp_path) as server, opened(server.address, known) as store:
         anonymous = replace(known, etcd_account=EtcdAccount())
         async with opened(server.address, anonymous) as open_to_all:
@@ -91,7 +91,7 @@ async def test_etcd_by_tls_with_an_account(tmp_path: Path) -> None:
 
         assert await takes_writes(store)
         assert "user name is empty" in await why_not(server.address, anonymous)
-        wrong = replace(known, etcd_account=EtcdAccount("root", "other-secret"))
+        wrong = replace(known, etcd_account=EtcdAccount("root", lambda: "other-secret"))
         refusal = await why_not(server.address, wrong)
         assert "authentication failed" in refusal
         assert "other-secret" not in refusal
@@ -117,12 +117,15 @@ async def test_consul_by_tls_with_a_token(tmp_path: Path) -> None:
     certificate = Authority(tmp_path / "ours").issue("localhost")
     strangers = Authority(tmp_path / "theirs").issue("localhost")
     kind = replace(kind_of("consul"), command=partial(consul_by_tls, certificate))
-    known = StoreAccess(TIMEOUT, certificate.ca, consul_token=TOKEN)
+    known = StoreAccess(TIMEOUT, certificate.ca, consul_token=lambda: TOKEN)
     async with StoreServer(kind, tmp_path) as server, opened(server.address, known) as store:
         await eventually(partial(takes_writes, store), within=60, retry_on=StoreUnavailable)
 
-        async with opened(server.address, replace(known, consul_token="")) as anonymous:
+        token = ""
+        async with opened(server.address, replace(known, consul_token=lambda: token)) as anonymous:
             assert (await anonymous.read(KEY)).values == {}, "it shows what it may: nothing"
             with pytest.raises(StoreUnavailable, match="Permission denied"):
                 await anonymous.write(KEY, Write(VALUES, (), 0))
+            token = TOKEN
+            assert await takes_writes(anonymous), "the token was rotated"
         assert "certificate verify failed" in await why_not(server.address, replace(known, ca_file=strangers.ca))

@@ -34,7 +34,7 @@ class Discovery(StandaloneService):
     @classmethod
     async def start(cls, directory: Path, **settings: str) -> Self:
         """Start a process and wait until it serves; names of settings have no prefix."""
-        discovery = cls("discovery", directory, **settings)
+        discovery = cls("discovery", directory, **{"ALLOW_INSTANCES": '["*"]', **settings})
         await discovery.serving()
         return discovery
 

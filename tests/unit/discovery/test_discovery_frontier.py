@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from services.discovery.core.frontier import (
     AT_ONCE,
-    INTRODUCTION_NS,
     MOST_OF_CLUSTER,
     MOST_REFUSED,
     PER_SECOND,
@@ -86,7 +85,7 @@ def test_list_of_allowed_instances_keeps_hostile_replicas_out_that_do_replicate(
     assert len(frontier.refused) == 200
 
 
-def test_later_replica_is_followed_only_if_it_is_genuine_or_an_operator_names_it() -> None:
+def test_replica_is_followed_only_if_it_is_genuine_or_an_operator_names_it() -> None:
     """Any account that may replicate can register a server, which would then ask for the password of primacy."""
     topology = Topology(Limits(), Remembered((instance("old"),)))
     filters = IgnoreFilters(is_genuine=lambda each: each == key("own"))
@@ -100,16 +99,24 @@ def test_later_replica_is_followed_only_if_it_is_genuine_or_an_operator_names_it
             frontier.add(each)
         return followed
 
-    end_ns = INTRODUCTION_NS + 5
-    assert ahead(instance("p", reports=("r",)), 5) == [key("r")]
-    assert ahead(instance("r", "p", reports=("below",)), 6) == [key("below")], "it is introduced with its source"
-    assert ahead(instance("p", reports=("r", "late", "own")), end_ns) == [key("own")]
-    assert ahead(instance("r", "p", reports=("below", "late")), end_ns) == []
-    assert "`primacy discover late:3306` adds it" in frontier.refused[key("late")]
-    assert ahead(instance("old", reports=("late",)), 7) == [], "it was restored, and nobody has named it since then"
-    frontier.introduce(key("p"))
-    assert ahead(instance("p", reports=("r", "late")), end_ns) == [key("late")]
-    assert ahead(instance("p", "up"), 2 * end_ns) == [key("up")], "its own configuration names its source"
+    assert ahead(instance("p", reports=("r", "own")), 0) == [key("own")], "a seed does not vouch for its replicas"
+    assert "`primacy discover r:3306` adds it" in frontier.refused[key("r")]
+    frontier.request_endpoint(key("r"))
+    assert frontier.is_followed(key("r"))
+    assert ahead(instance("r", "p", reports=("below",)), 1) == []
+    assert ahead(instance("old", reports=("late",)), 2) == []
+    assert ahead(instance("p", "up"), 3) == [key("up")], "its own configuration names its source"
     topology.set_directory([DirectoryEntry("c", "", uuid("q"), 1, endpoint=key("q"))], at(0))
     assert frontier.published(0) == [key("q")]
-    assert ahead(instance("q", reports=("new",)), end_ns) == [key("new")], "another node knows this cluster"
+    assert ahead(instance("q", reports=("new",)), 4) == []
+
+
+def test_reported_address_of_a_replica_that_was_named_otherwise_does_not_wait() -> None:
+    topology = Topology(Limits())
+    frontier = Frontier(topology, IgnoreFilters(is_genuine=lambda _: False), [key("p")], lambda *_: None)
+    report = ReportedReplica(key("10.0.0.2"), uuid("r"), guessed=True)
+    topology.apply(result(replace(instance("p", reports=("10.0.0.2",)), replica_reports=(report,))))
+    assert frontier.ahead(topology.instances[key("p")], 0) == []
+    assert list(frontier.refused) == [report.key]
+    topology.apply(result(instance("r", "p")))
+    assert not frontier.refused

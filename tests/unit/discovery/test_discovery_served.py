@@ -55,7 +55,9 @@ class Served:
     def __init__(self, directory: Path) -> None:
         self.store = SqlStore.open(f"sqlite:///{directory / 'discovery.db'}")
         self.writer = StoreWriter(self.store, timedelta(milliseconds=20))
-        ignored = filters(DiscoverySettings.model_validate({"node": "n1", "ignore_instances": ["^tool"]}))
+        ignored = filters(
+            DiscoverySettings.model_validate({"node": "n1", "allow_instances": ["*"], "ignore_instances": ["^tool"]})
+        )
         clock = SteadyClock()
         settings = settings_for(P)
         self.app = DiscoveryApp(settings, clock, self.writer, Remembered(), filters=ignored)

@@ -15,8 +15,8 @@ from services.discovery.core.history import Chronicle, HistoryKind
 from services.discovery.core.model import DirectoryEntry, Limits, Remembered
 from services.discovery.core.result_merger import ResultMerger
 from services.discovery.core.topology import Topology
-from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.instance import Instance, Problem, ReportedReplica
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.server import Flavor, ServerSettings
@@ -221,3 +221,50 @@ def test_server_that_says_it_is_the_dead_primary_does_not_keep_it_alive() -> Non
                 await asyncio.sleep(1)
 
     run_virtually(scenario())
+
+
+POSITION = BinlogPosition("binlog.000007", 4)
+
+
+def mariadb_primary(*replicas: str, name: str = "p", started_s: float = BOOT_S) -> Instance:
+    reports = tuple(ReportedReplica(key(replica), "", ord("s")) for replica in replicas)
+    primary = read(name, of="p", started_s=started_s, flavor=Flavor.MARIADB, binlog_position=POSITION)
+    return altered(
+        primary, server_uuid=uuid(name), replica_reports=reports, reported_replicas=tuple(map(key, replicas))
+    )
+
+
+def mariadb_replica(**changes: object) -> Instance:
+    replica = read("s", "vip", flavor=Flavor.MARIADB)
+    channel = altered(
+        replica.channels[0], source_uuid="", using_gtid="Slave_Pos", source_server_id=ord("p"), read_position=POSITION
+    )
+    return altered(replica, channels=(altered(channel, **changes),))
+
+
+@pytest.mark.parametrize("primary_first", [False, True])
+def test_mariadb_replica_belongs_to_its_primary_at_an_unreachable_address(primary_first: bool) -> None:
+    topology, merging = taken(*([mariadb_primary()] if primary_first else []), mariadb_replica())
+    merging.apply(result(REFUSED, of="vip", at_s=1))
+    take(merging, [mariadb_primary("s"), mariadb_replica()], at_s=2)
+    assert (topology.instances.keys(), len(topology.clusters)) == ({key("p"), key("s")}, 1)
+    # Both restart, and the second address responds first.
+    take(merging, [mariadb_primary(), mariadb_replica(source_server_id=0, io_state=ThreadState.CONNECTING)], at_s=5)
+    assert topology.instances[key("s")].sources == (key("p"),)
+    take(merging, [mariadb_primary(name="vip", started_s=8)], at_s=9)
+    assert (len(topology.instances), len(topology.clusters)) == (2, 1)
+
+
+@pytest.mark.parametrize(
+    "readings",
+    [
+        pytest.param((mariadb_primary("other"), mariadb_replica()), id="same-ids-in-another-cluster"),
+        pytest.param((mariadb_primary("s"), mariadb_replica(read_position=None)), id="re-pointed-and-not-connected"),
+        pytest.param(
+            (mariadb_primary("s"), mariadb_replica(), mariadb_replica(source_server_id=9)), id="address-moved"
+        ),
+    ],
+)
+def test_mariadb_replica_is_not_assigned_without_evidence(readings: tuple[Instance, ...]) -> None:
+    topology, _ = taken(*readings)
+    assert topology.instances[key("s")].sources == (key("vip"),)

@@ -23,6 +23,7 @@ class Group:
     log: dict[str, datetime] = field(default_factory=dict)
     inbox: list[str] = field(default_factory=list)
     failures: int = 0
+    targets: tuple[Target, ...] = (SLACK, MAIL)
 
     async def recent(self) -> Mapping[str, datetime]:
         return dict(self.log)
@@ -38,7 +39,7 @@ class Group:
         return ""
 
     def node(self, *, leads: bool = True) -> Notifier:
-        return Notifier((SLACK, MAIL), (), self, lambda: leads, self.take)
+        return Notifier(lambda: self.targets, (), self, lambda: leads, self.take)
 
 
 @asynccontextmanager
@@ -66,6 +67,17 @@ async def test_next_leader_sends_what_the_dead_one_could_not() -> None:
         await eventually(lambda: len(group.inbox) == 2, within=5)
         await rounds()
     assert sorted(group.inbox) == ["mailto: db1 has failed", "slack: db1 has failed"]
+
+
+async def test_changed_targets_apply_without_a_restart() -> None:
+    group = Group(targets=(SLACK,))
+    async with running(notifier := group.node()):
+        notifier.send(EVENT)
+        await eventually(lambda: group.inbox, within=5)
+        group.targets = (MAIL,)
+        notifier.send(replace(EVENT, event="later"))
+        await eventually(lambda: len(group.inbox) == 2, within=5)
+    assert group.inbox == ["slack: db1 has failed", "mailto: db1 has failed"]
 
 
 async def test_many_messages_at_once_become_one() -> None:

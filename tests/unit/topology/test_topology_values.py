@@ -262,6 +262,7 @@ FULL = Instance(
             failed_workers=(ApplierWorker(2, 1062, "duplicate"),),
             applied_age=timedelta(seconds=9),
             between_transactions=True,
+            source_server_id=7,
             configured_source=InstanceKey("db-vip", 3306),
         ),
     ),

@@ -146,6 +146,12 @@ def _alias_taken(name: Item, names: Mapping[str, Item]) -> DomainError | None:
     return None if holder is None else AliasTaken(alias, holder)
 
 
+def _other_key_pinned(pin: Item, pins: Mapping[str, Item]) -> DomainError | None:
+    if pins.get(pin.key, pin).value.fingerprint != pin.value.fingerprint:
+        return Contradiction("fingerprint", f"is not the one that is pinned for {pin.key}")
+    return None
+
+
 def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | None:
     """Check a policy by itself, and each combination of a narrower policy with the policy of the fleet."""
     if problem := _problem(policy.value):
@@ -189,6 +195,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "downtime": _too_long,
     "cluster_name": _alias_taken,
     "policy": _contradiction,
+    "server_key": _other_key_pinned,
 }
 """Rules by kind; most kinds need none."""
 

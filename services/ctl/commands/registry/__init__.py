@@ -16,5 +16,6 @@ GROUPS: Final[tuple[typer.Typer, ...]] = (
     items.pool,
     items.name,
     policy.app,
+    items.server_key,
     items.setting,
 )

@@ -1,4 +1,4 @@
-"""Commands for downtimes, maintenances, promotion rules, tags, pools, names and settings."""
+"""Commands for downtimes, maintenances, promotion rules, tags, pools, names, keys of servers and settings."""
 
 from __future__ import annotations
 
@@ -39,6 +39,11 @@ rule = typer.Typer(
 tag = typer.Typer(name="tag", help="Tags of instances; they do not affect recoveries.", no_args_is_help=True)
 pool = typer.Typer(name="pool", help="Pools: named sets of instances.", no_args_is_help=True)
 name = typer.Typer(name="name", help="Names of clusters: alias and domain.", no_args_is_help=True)
+server_key = typer.Typer(
+    name="server-key",
+    help="Pinned keys: a server with another key does not get the password of recovery.",
+    no_args_is_help=True,
+)
 setting = typer.Typer(
     name="setting",
     help="Fleet-wide settings, including the global switch for automatic recoveries.",
@@ -215,3 +220,13 @@ def delete_setting(name: ItemNameArgument) -> None:
 @item_command(setting, "list", pb.ListSettingsRequest)
 def list_settings(fresh: FreshOption = False) -> None:
     """List settings."""
+
+
+@item_command(server_key, "delete", pb.DeleteServerKeyRequest)
+def delete_server_key(instance: InstanceArgument) -> None:
+    """Accept the new key of a rebuilt server: delete its pin, so that the next login pins the current key."""
+
+
+@item_command(server_key, "list", pb.ListServerKeysRequest)
+def list_server_keys(instance: OnlyInstanceArgument = "", fresh: FreshOption = False) -> None:
+    """List the pinned keys."""

@@ -64,7 +64,7 @@ const HEADLINES = { good: 'Healthy', pending: 'Pending', unknown: 'Health is unk
 function emptyText(summaries) {
   if (summaries.length) return 'No cluster matches.';
   if (fleet.caller === null) return 'Connecting …';
-  return 'No cluster is known yet. Add one with `primacy discover HOST:PORT`; the other servers are found from it.';
+  return 'No cluster is known yet. Add its servers with `primacy discover HOST:PORT`.';
 }
 
 const counts = (summaries) =>

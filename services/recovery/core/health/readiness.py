@@ -170,6 +170,12 @@ def login_failed(node: str, server: InstanceKey, error: str) -> Condition:
     return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", remedy, server)
 
 
+def key_changed(node: str, server: InstanceKey) -> Condition:
+    evidence = f"recovery on {node} does not send its password to {server}, whose key is not the pinned one"
+    remedy = f"if the server was rebuilt or got a new key: `primacy server-key delete {server}`"
+    return not_ready("key-changed", evidence, remedy, server)
+
+
 def privileges_missing(server: InstanceKey, privileges: Sequence[str], grant: str) -> Condition:
     evidence = f"recovery's account lacks {', '.join(privileges)} on {server}"
     return not_ready("privileges-missing", evidence, f"run `{grant}`", server)

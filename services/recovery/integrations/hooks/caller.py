@@ -28,9 +28,11 @@ from primacy.recovery.v1 import hook_pb2_grpc
 
 from services.recovery.core.commands import Command, HookCommand, StepResult
 from services.recovery.core.hooks import (
+    NO_HOOKS,
     CallService,
     HookCall,
     HookOutcome,
+    Hooks,
     PostEvent,
     RunProgram,
     environment_of,
@@ -281,8 +283,10 @@ class HookCaller:
         settings: ServiceSettings,
         term: Callable[[], int],
         counted: Callable[[CallHook], CallHook] = lambda call: call,
+        configured: Callable[[], Hooks] = lambda: NO_HOOKS,
     ) -> None:
-        """Create the caller; must be called in the event loop."""
+        """Create the caller in the event loop; `configured` returns the hooks that are in the file now."""
+        self._configured = configured
         self.call: Final = counted(self._call)
         """Calls a hook and returns its result, within the hook's timeout."""
         self._settings = settings
@@ -303,7 +307,9 @@ class HookCaller:
 
     async def _call(self, call: HookCall) -> HookOutcome:
         timeout, trace = call.hook.timeout, trace_headers(call.facts.recovery)
-        match call.hook.action:
+        # Its URL, headers or arguments may contain a secret that was rotated since the start.
+        current = (hook for hook in self._configured().hooks if hook.subject == call.hook.subject)
+        match next(current, call.hook).action:
             case RunProgram(argv, environment):
                 variables = variables_of(call, self._term(), os.environ, environment)
                 return await run_program(substituted(argv, call.facts), variables, timeout)

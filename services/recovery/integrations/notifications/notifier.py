@@ -70,7 +70,7 @@ class Notifier:
 
     def __init__(
         self,
-        targets: Sequence[Target],
+        targets: Callable[[], Sequence[Target]],
         links: Sequence[str],
         sent: SentMessages,
         leads: Callable[[], bool],
@@ -79,6 +79,7 @@ class Notifier:
         """Create the notifier.
 
         Args:
+            targets: Returns the current targets.
             links: URLs of pages about a recovery, with `{recovery_id}` or `{trace_id}`.
             send: Sends a message once; None = by Apprise.
         """
@@ -88,19 +89,26 @@ class Notifier:
         self._leads = leads
         self._send = send or send_now
         self._sent_times: dict[str, datetime] = {}
-        self._waiting = [(target, asyncio.Queue[Waiting](_MOST_WAITING)) for target in targets]
+        self._waiting: dict[Target, asyncio.Queue[Waiting]] = {}
+        self._target_added = asyncio.Event()
 
     def send(self, notification: Notification) -> None:
         """Send a message to all targets that want it and have not got it, without waiting."""
-        for number, (target, waiting) in enumerate(self._waiting, start=1):
+        for number, target in enumerate(self._targets(), start=1):
             key = f"{notification.event} > {target.name} {number}"
             if target.wants(notification) and self._is_new(key, notification.begin_time):
                 try:
-                    waiting.put_nowait((key, self._linked(notification)))
+                    self._queue_of(target).put_nowait((key, self._linked(notification)))
                 except asyncio.QueueFull:
                     log.error(
                         "recovery.notification_dropped", extra={"target": target.name, "title": notification.title}
                     )
+
+    def _queue_of(self, target: Target) -> asyncio.Queue[Waiting]:
+        if target not in self._waiting:
+            self._waiting[target] = asyncio.Queue(_MOST_WAITING)
+            self._target_added.set()
+        return self._waiting[target]
 
     def _is_new(self, key: str, begin_time: datetime | None) -> bool:
         """Return whether no message about an event was sent; it counts as sent from now on, as long as it lasts."""
@@ -119,14 +127,20 @@ class Notifier:
 
     async def send_test(self, example: Notification) -> list[tuple[Target, str]]:
         """Send an example to every target; return why it failed, or an empty text, for each."""
-        problems = await asyncio.gather(*(self._send(target, self._linked(example)) for target in self._targets))
-        return list(zip(self._targets, problems, strict=True))
+        targets = self._targets()
+        problems = await asyncio.gather(*(self._send(target, self._linked(example)) for target in targets))
+        return list(zip(targets, problems, strict=True))
 
     async def run(self) -> None:
         """Send messages until cancelled; a target that does not respond does not delay the others."""
+        served: set[Target] = set()
         async with asyncio.TaskGroup() as tasks:
-            for target, waiting in self._waiting:
-                tasks.create_task(self._serve(target, waiting))
+            while True:
+                for target in self._waiting.keys() - served:
+                    served.add(target)
+                    tasks.create_task(self._serve(target, self._waiting[target]))
+                self._target_added.clear()
+                await self._target_added.wait()
 
     async def _serve(self, target: Target, waiting: asyncio.Queue[Waiting]) -> NoReturn:
         """Send the messages for one target in order; if many have gathered, as one."""

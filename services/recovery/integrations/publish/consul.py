@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
@@ -25,13 +26,14 @@ class ConsulAgent:
 
     Attributes:
         ca_file: CA certificates, PEM; empty = those of the system.
+        token: Returns the current ACL token; empty = none.
     """
 
     host: str
     port: int
     tls: bool = False
     ca_file: str = ""
-    token: str = ""
+    token: Callable[[], str] = str
 
 
 class ConsulStore:
@@ -43,13 +45,17 @@ class ConsulStore:
         self._client = consul.Consul(
             host=agent.host,
             port=agent.port,
-            token=agent.token or None,
             scheme="https" if agent.tls else "http",
             verify=agent.ca_file or True,
             connections_timeout=timeout.total_seconds(),
         )
-        if agent.token:  # The client does not send its token with transactions.
-            self._client.http.session.headers["X-Consul-Token"] = agent.token
+        self._token = agent.token
+        self._client.http.session.auth = self._authorize  # The client does not send its own token with transactions.
+
+    def _authorize(self, request: requests.PreparedRequest) -> requests.PreparedRequest:
+        if token := self._token():
+            request.headers["X-Consul-Token"] = token
+        return request
 
     async def read(self, key: str) -> StoredEntries:
         return await self._thread.run(lambda: self._read(key))

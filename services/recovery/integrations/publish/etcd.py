@@ -6,7 +6,7 @@ that are not defined are skipped, as protobuf does with fields it does not know.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
@@ -91,7 +91,7 @@ class EtcdAccount:
     """An etcd user; the empty one means no authentication."""
 
     user: str = ""
-    password: str = ""
+    password: Callable[[], str] = str
 
 
 class EtcdStore:
@@ -152,10 +152,11 @@ class EtcdStore:
             return await self._txn(request, timeout=self._timeout_s, metadata=self._metadata())
         except grpc.aio.AioRpcError as error:
             end_if_cancelled()
+            self._token = ""  # After a change of the password, etcd may refuse it with another code.
             raise StoreUnavailable(f"{self.name}: {transport_message(error)}") from None
 
     async def _log_in(self) -> None:
-        request = _Authenticate(name=self._account.user, password=self._account.password)
+        request = _Authenticate(name=self._account.user, password=self._account.password())
         answer = await self._authenticate(request, timeout=self._timeout_s)
         self._token = answer.token
 

@@ -218,12 +218,12 @@ class StoreAccess:
 
     Attributes:
         ca_file: CA certificates for stores with TLS, PEM; None = those of the system.
-        consul_token: ACL token; empty = none.
+        consul_token: Returns the current ACL token; empty = none.
     """
 
     timeout: timedelta = timedelta(seconds=2)
     ca_file: Path | None = None
-    consul_token: str = ""
+    consul_token: Callable[[], str] = str
     etcd_account: EtcdAccount = field(default_factory=EtcdAccount)
 
 

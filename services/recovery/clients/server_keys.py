@@ -1,0 +1,85 @@
+"""Pins the key of each server at the first login, so that a later server at its address does not get the password.
+
+Recovery connects only to servers that discovery has admitted, see "Where passwords go" in `docs/security.md`. A pin
+applies on this node at once, and on all nodes when it is in the registry: no login waits for consensus.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Awaitable, Callable
+from typing import Final, NoReturn
+
+from primacy.consensus.v1 import registry_pb2 as pb
+
+from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.shared.topology.convert import key_from_proto
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_IDLE_S: Final = 1.0
+_PAUSE_S: Final = 0.1
+"""Between two writes: the pins of a new fleet of thousands of servers must not delay the entries of a failover."""
+
+
+class ServerKeys:
+    """The pinned keys, as `KeyPins` for connections in any thread. `run` writes new ones to the registry."""
+
+    def __init__(self, write: Callable[[InstanceKey, str], Awaitable[None]]) -> None:
+        self._write = write
+        self._lock = threading.Lock()
+        self._replicated: dict[InstanceKey, str] = {}
+        self._local: dict[InstanceKey, str] = {}
+        self._complete = False
+
+    def apply(self, message: pb.WatchRegistryResponse, first: bool) -> None:
+        """Apply a message of `WatchRegistry`; `first`: it is the first one of its stream."""
+        with self._lock:
+            if first:
+                self._replicated.clear()
+            for item in message.removed:
+                if item.HasField("server_key"):
+                    self._replicated.pop(key_from_proto(item.server_key.instance), None)
+            for item in message.changed:
+                if item.HasField("server_key"):
+                    server = key_from_proto(item.server_key.instance)
+                    self._replicated[server] = item.server_key.fingerprint
+                    self._local.pop(server, None)
+            self._complete = message.complete
+
+    def is_pinned(self, server: InstanceKey) -> bool:
+        with self._lock:
+            return server in self._replicated or server in self._local
+
+    def verify(self, server: InstanceKey, fingerprint: str) -> str:
+        with self._lock:
+            if not self._complete:
+                return "the password was not sent: this node has not received the pinned keys from consensus yet"
+            pinned = self._replicated.get(server) or self._local.setdefault(server, fingerprint)
+            # An address may move to another pinned server, which gets the same password anyway.
+            if fingerprint == pinned or fingerprint in self._replicated.values():
+                return ""
+        return (
+            f"the password was not sent: the key of the server has changed to {fingerprint}; if the server was rebuilt"
+            f" or got a new key, run `primacy server-key delete {server}`"
+        )
+
+    async def run(self) -> NoReturn:
+        """Write the pins of this node to the registry, until cancelled."""
+        while True:
+            await asyncio.sleep(_IDLE_S)
+            with self._lock:
+                unwritten = list(self._local.items())
+            for server, fingerprint in unwritten:
+                if self._local.get(server) != fingerprint:
+                    continue
+                try:
+                    await self._write(server, fingerprint)
+                except (JournalRefused, JournalUnavailable) as error:  # Usually, another node was first.
+                    log.debug("recovery.key_not_written", extra={"instance": str(server), "problem": str(error)})
+                else:
+                    log.info("recovery.key_pinned", extra={"instance": str(server), "fingerprint": fingerprint})
+                await asyncio.sleep(_PAUSE_S)

@@ -1,0 +1,41 @@
+"""Rotation of files with secrets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from services.recovery.__main__ import Inputs
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.reloading import Reloading
+
+
+def test_last_valid_value_applies_while_a_file_is_unusable(tmp_path: Path) -> None:
+    file = tmp_path / "secret"
+    file.write_text("1")
+    current = Reloading(lambda: int(file.read_text() or 0), file)
+    for text in ("2", "", "invalid"):
+        file.write_text(text)
+        assert current() == 2
+    file.unlink()
+    assert current() == 2
+    file.write_text("3")
+    assert current() == 3
+
+
+def test_all_secrets_of_recovery_are_rotated(tmp_path: Path) -> None:
+    file = tmp_path / "secret"
+    file.write_text("json://old\n")
+    file.chmod(0o600)
+    names = [name for name in RecoverySettings.model_fields if name.endswith(("password_file", "token_file"))]
+    given = {"replication_user": "repl", "clone_user": "clone", **dict.fromkeys((*names, "notify_file"), file)}
+    inputs = Inputs.read(RecoverySettings.model_validate(given))
+    file.write_text("json://new\n")
+    credentials = inputs.reach.credentials
+    assert [
+        inputs.reach.connection.current_password(),
+        *(account.password for account in (credentials.account, credentials.cloning) if account),
+        inputs.access.consul_token(),
+        inputs.access.etcd_account.password(),
+        inputs.proxysql.password(),
+        inputs.targets()[0].url,
+    ] == ["json://new"] * (len(names) + 1)
