@@ -43,6 +43,11 @@ services:
     volumes:
       - ./compose/observability/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./compose/observability/alerts.yaml:/etc/prometheus/alerts.yaml:ro
+      - ./docs:/docs:ro
+    command:
+      - --config.file=/etc/prometheus/prometheus.yml
+      - --web.external-url=http://127.0.0.1:9090
+      - --web.user-assets=/docs  # Alerts link to alerts.md.
     ports: ["127.0.0.1:9090:9090"]
   alertmanager:
     image: prom/alertmanager:v0.29.0

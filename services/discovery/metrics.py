@@ -33,7 +33,7 @@ def make_gauges(meter: Meter, app: DiscoveryApp, server_limit: int) -> None:
 
     add("instances", "Monitored servers, by state: up, down, or outdated (not read in time).", lambda: _states(app))
     add("failing", "Servers whose last probe failed, by reason.", lambda: _failures(app))
-    add("probe_latency_seconds", "Duration of the last probe of each server, by quantile.", lambda: _latencies(app))
+    add("probe_latency_seconds", "Duration of the last probe of each server, by percentile.", lambda: _latencies(app))
     add("probes_waiting", "Probes that wait for a free slot, by pool.", lambda: _waiting(app))
     add("poll_seconds", "Current interval between two probes of a replica.", lambda: _poll(app))
     add("instance_up", "Whether a server responds (1) or not (0).", lambda: map(_up, servers()))
@@ -63,7 +63,9 @@ def _latencies(app: DiscoveryApp) -> Values:
     )
     if not known:
         return []
-    return [Observation(known[int(share * (len(known) - 1))], {"quantile": str(share)}) for share in (0.5, 0.99)]
+    return [
+        Observation(known[int(share * (len(known) - 1))], {"percentile": f"{share * 100:g}"}) for share in (0.5, 0.99)
+    ]
 
 
 def _waiting(app: DiscoveryApp) -> Values:

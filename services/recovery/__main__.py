@@ -32,12 +32,13 @@ from services.recovery.health import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
 from services.recovery.integrations.hooks.configuration_file import read_hooks
-from services.recovery.integrations.notifications.alarms_and_audit import Alarms, AuditedMessages
+from services.recovery.integrations.notifications.audit import AuditedMessages
 from services.recovery.integrations.notifications.messages import (
     Notification,
     Target,
     current_events,
     example,
+    of_lost_quorum,
     parse_targets,
 )
 from services.recovery.integrations.notifications.notifier import Notifier
@@ -248,9 +249,8 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         notifier = Notifier(
             inputs.targets, (settings.link_url, settings.trace_url), sent, lambda: node_state.leadership.local
         )
-        reporter = Reporter(settings.node, node_state, telemetry.meter, telemetry.tracing, notifier)
+        reporter = Reporter(settings.node, node_state, policies, telemetry.meter, telemetry.tracing, notifier)
         node_state.on_begin, node_state.on_end = reporter.began, reporter.ended
-        alarms = Alarms(analysis)
         keys = ServerKeys(partial(consensus.pin_server_key, settings.node))
         connection = replace(inputs.reach.connection, pins=keys)
         reach = replace(inputs.reach, connection=connection, servers=lambda: node_state.snapshot)
@@ -292,9 +292,19 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         )
         app = RecoveryApp(node)
 
-        async def events() -> Iterable[Notification]:
-            recoveries = [record.recovery for record in node_state.records.values()]
-            return current_events(recoveries, app.known_blocked, await alarms.current(), node_state.findings, utc_now())
+        def events() -> Iterable[Notification]:
+            return current_events(
+                [record.recovery for record in node_state.records.values()],
+                app.known_blocked,
+                node_state.findings,
+                health.fleet,
+                health.clusters.values(),
+                lambda cluster_id: policies.policy(cluster_id).block_period,
+                utc_now(),
+            )
+
+        def lost_quorum() -> Notification | None:
+            return of_lost_quorum(health.fleet, utc_now()) if group.view().reports_lost_quorum else None
 
         def take_note() -> None:
             changed.set()
@@ -341,7 +351,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
                 proxies.run(),
                 lost.run(),
                 *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
-                *((apart(partial(notifier.watch, events)),) if settings.notify_file else ()),
+                *((apart(partial(notifier.watch, events, lost_quorum)),) if settings.notify_file else ()),
                 report_health(server, feeds, changed),
                 feeds.run(),
             )

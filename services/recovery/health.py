@@ -11,7 +11,7 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
@@ -31,19 +31,18 @@ from services.recovery.messages.convert import rehearsal_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
-from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 log = logging.getLogger(__name__)
 
 _TICK_S: Final = 0.5
-_TURNS_PER_TICK: Final = 20
+_TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
 _CPU_SHARE, _CPU_BURST_S = 0.04, 0.5
 """The budget of rehearsals: their share of a core, and the most that can be saved up."""
-_REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.06
+_REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
 """Interval of rehearsals while only positions change: the least one, and that of a large fleet."""
 _MOST_UNREAD: Final = 120
 
@@ -98,6 +97,7 @@ class HealthMonitor:
         """Refresh the verdict until cancelled."""
         while True:
             await self.refresh()
+            self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet))
             await asyncio.sleep(_TICK_S)
 
     async def watch(self) -> AsyncGenerator[pb.WatchHealthResponse, None]:
@@ -130,9 +130,8 @@ class HealthMonitor:
         topology = self._app.node.policies.topology()
         conditions = self._assess_group(topology)
         evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in topology.clusters.items()}
-        turns = (*islice(self._waiting, _TURNS_PER_TICK), *islice(self._assessed, _TURNS_PER_TICK))
         affected = (cluster_id for cluster_id in evidence if evidence[cluster_id] != self._assessed.get(cluster_id))
-        due = [cluster_id for cluster_id in dict.fromkeys((*turns, *affected)) if cluster_id in evidence]
+        due = [cluster_id for cluster_id in dict.fromkeys((*self._turns(), *affected)) if cluster_id in evidence]
 
         changed, slice_start_s = [], time.monotonic()
         for cluster_id in due:
@@ -155,7 +154,19 @@ class HealthMonitor:
         self.fleet.node = self._app.node.name
         if state.staleness is not None:
             self.fleet.staleness.FromTimedelta(state.staleness)
-        self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed))
+        if changed or removed:
+            self._watchers.publish(
+                pb.WatchHealthResponse(fleet=self.fleet, changed=changed, removed_cluster_ids=removed)
+            )
+
+    def _turns(self) -> Iterator[str]:
+        """Yield a few clusters to assess although their evidence has not changed."""
+        now_s = time.monotonic()
+        self._budget_s = min(_CPU_BURST_S, self._budget_s + (now_s - self._budget_time_s) * _CPU_SHARE)
+        self._budget_time_s = now_s
+        pending = (key for key in self._assessed if self.clusters[key].verdict == pb.VERDICT_PENDING)
+        for queue in (self._waiting if self._budget_s > 0 else (), pending, self._assessed):
+            yield from islice(queue, _TURNS_PER_TICK)
 
     def _assess_group(self, topology: TopologySnapshot) -> list[Condition]:
         """Return the conditions of the group, and update what follows from it for clusters."""
@@ -199,10 +210,10 @@ class HealthMonitor:
         policy = self._app.node.policies.policy(cluster_id, primary.key if primary else None)
         gates = self._app.gates_ahead(primary, Observation(shared.observers)) if primary else ()
         obstacles = (
+            *filter(None, [self._logins.get(cluster_id)]),
             *readiness.gate_problems(self._blocked.get(cluster_id, ()), gates),
             *shared.obstacles,
             *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
-            *filter(None, [self._logins.get(cluster_id)]),
         )
         rehearsed = None
         if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:
@@ -217,9 +228,9 @@ class HealthMonitor:
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         name = state.lasting_alias(cluster_id, cluster.alias) or cluster_id
-        health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now)])
+        health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         if published:
-            health.primary.CopyFrom(key_to_proto(published.endpoint))
+            health.primary.host, health.primary.port = published.endpoint.host, published.endpoint.port
         if rehearsed and rehearsed.summary:
             health.rehearsal.CopyFrom(rehearsed.summary)
         return health
@@ -232,8 +243,6 @@ class HealthMonitor:
         age_s = now_s - last.time_s if last and last.version == version else float("inf")
         if age_s < interval_s:
             return last
-        self._budget_s = min(_CPU_BURST_S, self._budget_s + (now_s - self._budget_time_s) * _CPU_SHARE)
-        self._budget_time_s = now_s
         is_valid = age_s < 3 * interval_s
         reserve_s = _CPU_BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
         if self._budget_s > reserve_s and not self._state.is_failing_over(self._now()):

@@ -251,9 +251,6 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         since = time_to_proto(self._app.start_time)
         return pb.ListAttemptsResponse(attempts=attempts, next_page_token=following, since_time=since)
 
-    async def ListProtection(self, request: pb.ListProtectionRequest, context: Any) -> pb.ListProtectionResponse:
-        return pb.ListProtectionResponse()
-
     async def GetEpoch(self, request: pb.GetEpochRequest, context: Any) -> pb.GetEpochResponse:
         self._refer_to_leader(context)
         return pb.GetEpochResponse(epoch=self._app.requests.epoch_of(request.cluster))

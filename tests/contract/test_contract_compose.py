@@ -80,7 +80,7 @@ def test_services_of_a_node_are_wired_to_one_another(node: str, name: str) -> No
     for variable, value in endpoints.items():
         other = variable.removeprefix(f"PRIMACY_{name.upper()}_").removesuffix("_ENDPOINT").lower()
         assert value == f"{node}-{other}:{PORTS[other]}"
-    assert len(endpoints) == {"discovery": 1, "analysis": 2, "recovery": 3, "consensus": 1, "gateway": 4}[name]
+    assert len(endpoints) == {"discovery": 1, "analysis": 2, "recovery": 4, "consensus": 1, "gateway": 4}[name]
 
 
 @pytest.mark.parametrize("node", NODES)

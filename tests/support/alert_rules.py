@@ -23,11 +23,11 @@ RULES: Final = REPOSITORY / "compose" / "observability" / "alerts.yaml"
 DASHBOARDS: Final = REPOSITORY / "compose" / "observability" / "grafana" / "dashboards"
 
 
-Case = tuple[Mapping[str, str], Mapping[str, list[dict[str, Any]]]]
-"""Series with their values, and the expected alerts by name of the rule; for no other rule is asked."""
+Case = tuple[Mapping[str, str], Sequence[tuple[str, str]]]
+"""Series with their values, and all alerts that fire: the name of the rule, and the cluster or nothing."""
 
 
-def promtool(*arguments: str) -> None:
+def promtool(*arguments: str, stdin: str = "") -> None:
     """Run the tool.
 
     Raises:
@@ -35,7 +35,7 @@ def promtool(*arguments: str) -> None:
     """
     root = find_program(PROMETHEUS)
     command = [*loaded(root, Path("usr/bin/promtool")), *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -43,7 +43,7 @@ def promtool(*arguments: str) -> None:
 def alerts() -> dict[str, dict[str, Any]]:
     """Return the rules by name."""
     rules = yaml.safe_load(RULES.read_text(encoding="utf-8"))
-    return {rule["alert"]: rule for group in rules["groups"] for rule in group["rules"]}
+    return {rule["alert"]: rule for group in rules["groups"] for rule in group["rules"] if "alert" in rule}
 
 
 def series_of(scrape: str, instance: str) -> dict[str, str]:
@@ -52,43 +52,36 @@ def series_of(scrape: str, instance: str) -> dict[str, str]:
     return {f'{name}{{{labels + "," if labels else ""}instance="{instance}"}}': value for name, labels, value in found}
 
 
-def check_alerts(directory: Path, cases: Sequence[Case]) -> None:
-    """Check which alerts fire after series had the same values for 90 minutes.
-
-    Args:
-        directory: For the file with the test.
-        cases: What to check.
-
-    Raises:
-        AssertionError: Other alerts fire.
-    """
+def check_alerts(directory: Path, cases: Sequence[Case], **more: Any) -> None:
+    """Assert which alerts fire after series had the same values for 90 minutes; `more` is added to each test."""
     tests = [
         {
             "interval": "1m",
-            "input_series": [{"series": each, "values": f"{value}x100"} for each, value in series.items()],
-            "alert_rule_test": [
-                {"eval_time": "90m", "alertname": name, "exp_alerts": expected} for name, expected in fired.items()
+            "input_series": [{"series": name, "values": f"{value}x100"} for name, value in series.items()],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname, cluster) (ALERTS{alertstate="firing"})',
+                    "eval_time": "90m",
+                    "exp_samples": [{"labels": _labels(*alert), "value": 1} for alert in firing],
+                }
             ],
+            **more,
         }
-        for series, fired in cases
+        for series, firing in cases
     ]
     file = directory / "rules_test.yaml"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": tests}))
     promtool("test", "rules", str(file))
 
 
-def alert(name: str, **labels: str) -> dict[str, Any]:
-    """Return a rule's alert as it is expected, with the labels that its expression keeps."""
-    rule = alerts()[name]
-    summary = re.sub(r"\{\{ \$labels\.(\w+) \}\}", lambda found: labels[found[1]], rule["annotations"]["summary"])
-    notes = {**rule["annotations"], "summary": summary}
-    return {"exp_labels": {**labels, "severity": rule["labels"]["severity"]}, "exp_annotations": notes}
+def _labels(name: str, cluster: str) -> str:
+    return f'{{alertname="{name}",cluster="{cluster}"}}' if cluster else f'{{alertname="{name}"}}'
 
 
 def panel_queries() -> dict[str, str]:
     """Return the queries of all dashboards, by names of dashboard and panel."""
     return {
-        f"{dashboard['title']}: {panel['title']}": target["expr"]
+        f"{dashboard['title']}: {panel['title']}": target["expr"].replace("$cluster", ".+")
         for dashboard in (json.loads(each.read_text(encoding="utf-8")) for each in DASHBOARDS.glob("*.json"))
         for panel in dashboard["panels"]
         for target in panel["targets"]
@@ -130,4 +123,4 @@ class Prometheus(StoreServer):
 def metrics_in_use() -> set[str]:
     """Return the names of all metrics in alert rules and dashboards."""
     text = " ".join(each.read_text(encoding="utf-8") for each in (RULES, *DASHBOARDS.glob("*.json")))
-    return {re.sub(r"_(bucket|count)$", "", name) for name in re.findall(r"primacy_[a-z_]+", text)}
+    return {re.sub(r"_(bucket|count)$", "", name) for name in re.findall(r"primacy_[a-z]+_[a-z_]+", text)}

@@ -21,6 +21,7 @@ from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import health_pb2, health_pb2_grpc
 
+from services.recovery.clients.consensus_client import LEASE
 from services.recovery.clients.feeds import Feeds
 from services.recovery.core.health import group
 from services.recovery.core.hooks import HookPoint, Hooks, RunProgram
@@ -78,13 +79,15 @@ class GroupWatch:
     def report(self) -> health_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
         remedy = "check its address and account in the settings of recovery"
+        # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.
+        holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
         return health_pb2.NodeReport(
             node=node.name,
             version=self._version,
             mode=self._settings.policy.value,
             applied_index=status.applied_index,
             state_digest=status.state_digest,
-            holds_lease=node.lease.live and self._feeds.serving,
+            holds_lease=holds_lease and self._feeds.serving,
             has_readings=blindness is None,
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,

@@ -10,7 +10,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.recovery_pb2 import Loss
 
-from services.recovery.core.health.verdict import cause_of, is_explained_by, type_name, verdict_of
+from services.recovery.core.health.verdict import is_explained_by, type_name, verdict_of
 from services.recovery.integrations.reporter import PREFIX
 from services.recovery.node.state import NodeState
 from services.shared.runtime.clock import utc_now
@@ -32,7 +32,7 @@ def add_health_gauges(
         def read() -> Iterator[Observation]:
             for cluster in clusters():
                 if (value := value_of(cluster)) is not None:
-                    yield Observation(value, {"cluster": cluster.name})
+                    yield Observation(value, {"cluster": cluster.name, "cluster_id": cluster.cluster_id})
 
         gauge(name, description, read)
 
@@ -40,13 +40,15 @@ def add_health_gauges(
         for cluster in clusters():
             for condition in cluster.conditions:
                 if condition.status != Condition.STATUS_TRUE:
-                    yield _observation(condition, cluster=cluster.name)
+                    yield _observation(condition, cluster=cluster.name, cluster_id=cluster.cluster_id)
 
     def group_verdict() -> list[Observation]:
         return [Observation(_level(max(map(verdict_of, fleet().conditions), default=pb.VERDICT_UNKNOWN)))]
 
     def explained(cluster: pb.ClusterHealth) -> int | None:
-        return 1 if cluster.cause and is_explained_by(cause_of(cluster.conditions), fleet().conditions) else None
+        conditions = cluster.conditions if cluster.cause else ()
+        alarms = [condition for condition in conditions if verdict_of(condition) > pb.VERDICT_PENDING]
+        return 1 if alarms and all(is_explained_by(alarm, fleet().conditions) for alarm in alarms) else None
 
     scale = "0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical."
     gauge("verdict", f"The verdict on everything: {scale}", lambda: [Observation(_level(fleet().verdict))])

@@ -23,6 +23,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepS
 from services.recovery.core.trace import detection_of, trace_ids, trace_of
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.node.policy import Policies
 from services.recovery.node.state import NodeState
 from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import utc_now
@@ -50,10 +51,17 @@ class Reporter:
     """Reports what the group's records and findings show."""
 
     def __init__(
-        self, node: str, node_state: NodeState, meter: Meter, tracing: Tracing | None, notifier: Notifier
+        self,
+        node: str,
+        node_state: NodeState,
+        policies: Policies,
+        meter: Meter,
+        tracing: Tracing | None,
+        notifier: Notifier,
     ) -> None:
         self._node = node
         self._node_state = node_state
+        self._policies = policies
         self._tracing = tracing
         self._notifier = notifier
         self._detections: dict[str, Sequence[PastSpan]] = {}
@@ -102,7 +110,7 @@ class Reporter:
         self._count(recovery)
         if self._tracing is not None and (trace := trace_of(recovery, detection)) is not None:
             self._tracing.record(*trace_ids(recovery), trace, int(recovery.parent_span_id or "0", 16))
-        notification = of_recovery(recovery)
+        notification = of_recovery(recovery, self._policies.policy(recovery.cluster_id).block_period)
         if notification is not None:
             self._notifier.send(notification)
 

@@ -58,7 +58,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _V: "ListFindings WatchFindings ListChanges WatchVerdicts Explain",
     },
     "primacy.recovery.v1.RecoveryService": {
-        _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts ListProtection GetPolicy GetEpoch",
+        _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts GetPolicy GetEpoch",
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
         _A: "SetPolicy",
     },

@@ -7,69 +7,63 @@ from typing import Final
 
 import pytest
 
-from tests.support.alert_rules import RULES, Case, alert, alerts, check_alerts, promtool
+from tests.support.alert_rules import RULES, Case, alerts, check_alerts, promtool
 from tests.support.forked import REPOSITORY
 
-HEALTHY: Final = {
-    'primacy_analysis_alarms{severity="info",kind="slow_timers",instance="n1"}': "1",
-    'primacy_analysis_evidence_age_seconds{instance="n1"}': "1",
-    'primacy_recovery_blocked{instance="n1"}': "0",
-    'primacy_recovery_enabled{instance="n1"}': "1",
-    'primacy_recovery_recoveries_total{kind="dead_primary",state="succeeded",instance="n1"}': "3",
-    'primacy_recovery_promotable_replicas{cluster="shop",instance="n1"}': "2",
-    'primacy_discovery_instances{state="outdated",instance="n1"}': "0",
-    'primacy_consensus_is_leader{instance="n1"}': "1",
-    'primacy_consensus_role{instance="n1"}': "3",
-    'primacy_consensus_ready{instance="n1"}': "1",
-    'primacy_consensus_quorum_have{instance="n1"}': "3",
-    'primacy_consensus_quorum_need{instance="n1"}': "2",
-    'primacy_consensus_voters{instance="n1"}': "3",
-    'primacy_consensus_store_health{instance="n1"}': "0",
-}
-TROUBLE: Final = {
-    "PrimacyClusterNotWritable": (
-        {'primacy_analysis_alarms{severity="critical",kind="dead_primary",instance="n1"}': "1"},
-        alert("PrimacyClusterNotWritable", kind="dead_primary"),
-    ),
-    "PrimacyRecoveryBlocked": ({'primacy_recovery_blocked{instance="n1"}': "1"}, alert("PrimacyRecoveryBlocked")),
-    "PrimacyRecoveriesOff": ({'primacy_recovery_enabled{instance="n1"}': "0"}, alert("PrimacyRecoveriesOff")),
-    "PrimacyAutomationHeldBack": (
-        {'primacy_recovery_held_back{cluster="shop",gate="policy",instance="n1"}': "1"},
-        alert("PrimacyAutomationHeldBack", cluster="shop", gate="policy"),
-    ),
-    "PrimacyNoPromotableReplica": (
-        {'primacy_recovery_promotable_replicas{cluster="shop",instance="n1"}': "0"},
-        alert("PrimacyNoPromotableReplica", cluster="shop"),
-    ),
-    "PrimacyReplicaBroken": (
-        {'primacy_analysis_alarms{severity="warning",kind="replica_broken",instance="n1"}': "1"},
-        alert("PrimacyReplicaBroken", kind="replica_broken"),
-    ),
-    "PrimacyNodeWithoutProbes": (
-        {'primacy_analysis_evidence_age_seconds{instance="n1"}': "40"},
-        alert("PrimacyNodeWithoutProbes", instance="n1"),
-    ),
-    "PrimacyOverloaded": (
-        {'primacy_discovery_instances{state="outdated",instance="n1"}': "7"},
-        alert("PrimacyOverloaded", instance="n1"),
-    ),
-    "PrimacyNoLeader": ({'primacy_consensus_is_leader{instance="n1"}': "0"}, alert("PrimacyNoLeader")),
-    "PrimacyNoVoterToSpare": ({'primacy_consensus_quorum_have{instance="n1"}': "2"}, alert("PrimacyNoVoterToSpare")),
-    "PrimacyStoreTrouble": (
-        {'primacy_consensus_store_health{instance="n1"}': "3"},
-        alert("PrimacyStoreTrouble", instance="n1"),
-    ),
-}
-"""Series that make one alert fire, in place of the healthy ones, and the alert."""
+SHOP: Final = 'cluster="shop",cluster_id="c1"'
 
 
-def test_rules_fire_for_trouble_and_stay_silent_without(tmp_path: Path) -> None:
+def node(name: str, *, leads: bool = False, group: int = 0, shop: int = 0, explained: bool = False) -> dict[str, str]:
+    return {
+        f'primacy_recovery_leader{{instance="{name}"}}': str(int(leads)),
+        f'primacy_recovery_group_verdict{{instance="{name}"}}': str(group),
+        f'primacy_recovery_cluster_verdict{{{SHOP},instance="{name}"}}': str(shop),
+        **({f'primacy_recovery_cluster_explained{{{SHOP},instance="{name}"}}': "1"} if explained else {}),
+    }
+
+
+CUT_OFF: Final = node("n3", group=4, shop=3, explained=True)
+CASES: Final[dict[str, Case]] = {
+    "healthy": (node("n1", leads=True) | node("n2"), []),
+    "pending": (node("n1", leads=True, group=1, shop=1), []),
+    "dead primary": (node("n1", leads=True, shop=4) | node("n2", shop=4), [("PrimacyClusterCritical", "shop")]),
+    "unknown": (node("n1", leads=True, shop=2), [("PrimacyClusterUnhealthy", "shop")]),
+    "node cut off": (node("n1", leads=True, group=3) | node("n3", group=4, shop=4), [("PrimacyGroupUnhealthy", "")]),
+    "two outages": (
+        node("n1", leads=True, group=3, shop=3) | CUT_OFF,
+        [("PrimacyGroupUnhealthy", ""), ("PrimacyClusterUnhealthy", "shop")],
+    ),
+    "no quorum": (CUT_OFF, [("PrimacyGroupCritical", "")]),
+    "no node": ({"up": "0"}, [("PrimacyNoVerdict", "")]),
+}
+
+
+def test_one_outage_raises_one_alert(tmp_path: Path) -> None:
     promtool("check", "rules", str(RULES))
-    trouble: list[Case] = [({**HEALTHY, **series}, {name: [fired]}) for name, (series, fired) in TROUBLE.items()]
-    check_alerts(tmp_path, [(HEALTHY, {name: [] for name in alerts()}), *trouble])
+    check_alerts(tmp_path, list(CASES.values()))
+
+
+def test_alert_names_cluster_and_cause_and_links_to_their_pages(tmp_path: Path) -> None:
+    series, firing = CASES["dead primary"]
+    cause = {f'primacy_recovery_cluster_condition{{{SHOP},condition="Writable",reason="dead-primary"}}': "4"}
+    alert = {
+        "exp_labels": {"cluster": "shop", "cluster_id": "c1", "severity": "critical"},
+        "exp_annotations": {
+            "summary": "Writes to cluster shop are refused or lost, or may be.",
+            "description": "Writable: dead-primary. ",
+            "console_url": "https://node1/#/cluster/c1",
+            "runbook_url": "https://wiki/alerts.md#primacyclustercritical",
+        },
+    }
+    check_alerts(
+        tmp_path,
+        [({**series, **cause}, firing)],
+        external_labels={"primacy_console": "https://node1", "primacy_docs": "https://wiki"},
+        alert_rule_test=[{"eval_time": "5m", "alertname": "PrimacyClusterCritical", "exp_alerts": [alert]}],
+    )
 
 
 @pytest.mark.parametrize("name", alerts())
 def test_each_alert_has_a_page_that_says_what_to_do(name: str) -> None:
-    assert alerts()[name]["annotations"]["page"] == f"docs/alerts.md#{name.lower()}"
+    assert alerts()[name]["annotations"]["runbook_url"].endswith(f"/alerts.md#{name.lower()}")
     assert f"\n## {name}\n" in (REPOSITORY / "docs" / "alerts.md").read_text(encoding="utf-8")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from services.ctl.nodes import Service
-from tests.support.alert_rules import Prometheus, alert, check_alerts, metrics_in_use, panel_queries, series_of
+from tests.support.alert_rules import Prometheus, check_alerts, metrics_in_use, panel_queries, promtool, series_of
 from tests.support.eventually import eventually
 from tests.support.lab import Lab
 from tests.support.lab.ports import ports_in_a_row
@@ -26,10 +26,10 @@ pytestmark = [pytest.mark.timeout(120), pytest.mark.mysql]
 ELSEWHERE = (
     "primacy_recovery_store_seconds",
     "primacy_recovery_store_right",
-    "primacy_recovery_held_back",
+    "primacy_recovery_cluster_explained",
     "primacy_consensus_peer_match_lag",
 )
-"""Metrics that exist only with key-value stores, with something that holds automation back, or with several nodes."""
+"""Metrics that exist only with key-value stores, with a problem of the group, or with several nodes."""
 
 
 async def scrape(port: int) -> str:
@@ -103,13 +103,13 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
                 names = {name for text in served for name in re.findall(r"^# TYPE (\w+)", text, re.MULTILINE)}
                 missing = metrics_in_use() - names - set(ELSEWHERE)
                 assert not missing, "alerts and dashboards use metrics that no service has"
-                assert 'kind="server_down"' in served[1], "a server may be restarting for 15 s"
+                assert re.search(r'reason="server-down"} 3', served[2]), "a server may be restarting for 15 s"
                 return served
 
             served = await eventually(complete, within=30)
             series = {each: value for text in served for each, value in series_of(text, "node1").items()}
-            down = alert("PrimacyReplicaBroken", kind="server_down")
-            check_alerts(tmp_path, [(series, {"PrimacyReplicaBroken": [down], "PrimacyClusterNotWritable": []})])
+            (cluster,) = (await suite.node(1).health()).clusters
+            check_alerts(tmp_path, [(series, [("PrimacyClusterUnhealthy", cluster.name)])])
 
             await eventually(lambda: messages, within=20, message=suite.logs)
             (message,) = messages
@@ -121,7 +121,8 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             assert [each.method.rpartition("/")[2] for each in sent] == ["Send"], "another leader would send it again"
             whole = await scrape(suite.node(1).node.base_port + Service.GATEWAY.value)
             assert whole.count("primacy_gateway_metrics_up{") == whole.count("} 1\n") == len(served)
-            assert "primacy_recovery_enabled 1.0" in whole
+            assert "primacy_recovery_leader 1.0" in whole
+            promtool("check", "metrics", stdin=whole.partition("\r\n\r\n")[2])
 
             for panel, query in panel_queries().items():
                 if "vector(0)" in query or not any(name in query for name in ELSEWHERE):

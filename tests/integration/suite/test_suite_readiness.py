@@ -69,7 +69,10 @@ async def start_replica_with_user(suite: Suite, fleet: Fleet) -> None:
     account = fleet.credentials.replication
     store = "CHANGE REPLICATION SOURCE TO SOURCE_USER = '{}', SOURCE_PASSWORD = '{}'"
     start = f"START REPLICA USER = '{account.user}' PASSWORD = '{account.password}'"
-    await replica.execute("STOP REPLICA", store.format("", ""), start)
+    await replica.execute("STOP REPLICA", store.format("", ""))
+    await expect_readiness(suite, "no-replication-account")  # A stop that a probe sees brings the login forward.
+    await replica.execute(start)
+    await suite.settled(fleet)
     assert (await expect_readiness(suite, "no-replication-account")).conditions[-1].instance.port == replica.port
     await replica.execute("STOP REPLICA", store.format(account.user, account.password), "START REPLICA")
     await expect_readiness(suite, "")
@@ -85,6 +88,13 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
             node = suite.node(1)
             watch = tasks.create_task(follow(node, watched))
             cluster = await expect_readiness(suite, "")
+
+            async def is_healthy() -> bool:
+                health = await node.health()
+                assert health.fleet.verdict == pb.VERDICT_HEALTHY, health.fleet.summary
+                return True
+
+            await eventually(is_healthy, within=60)
             plan = (await node.recovery.Plan(recovery_pb2.PlanRequest(failed=cluster.primary), timeout=10)).plan
             assert (cluster.rehearsal.candidate, cluster.rehearsal.loss.state) == (plan.chosen, plan.loss.state)
 
@@ -98,6 +108,7 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
             await expect_readiness(suite, "anti-flapping")
             await eventually(lambda: "anti-flapping blocks" in str(messages), within=60, message=suite.logs)
 
+            messages.clear()
             suite.node(2).kill()
             await eventually(lambda: "no leader with a quorum" in str(messages), within=60, message=suite.logs)
             health = await node.health()

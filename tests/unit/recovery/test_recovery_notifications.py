@@ -6,7 +6,10 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1.health_pb2 import FleetHealth
 
+from services.recovery.core.health.verdict import cluster_health, problem
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import PhaseTiming, Recovery
@@ -14,18 +17,19 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.trace import trace_headers, trace_ids, trace_of
 from services.recovery.integrations.notifications.messages import (
-    Alarm,
     Notification,
     Severity,
     Target,
     current_events,
     of_blocked,
+    of_lost_quorum,
     of_recovery,
     parse_targets,
 )
 from services.shared.topology.key import InstanceKey
 
 START = datetime(2026, 12, 24, 3, 0, 0, tzinfo=UTC)
+HOUR = timedelta(hours=1)
 OLD, NEW = InstanceKey("db1", 3306), InstanceKey("db2", 3306)
 FAILOVER = Recovery(
     recovery_id="0b8e4d3a-0000-4000-8000-00000000000a",
@@ -58,7 +62,7 @@ FAILOVER = Recovery(
 
 
 def message(recovery: Recovery) -> Notification:
-    found = of_recovery(recovery)
+    found = of_recovery(recovery, HOUR)
     assert found is not None
     return found
 
@@ -73,7 +77,10 @@ def test_message_about_a_failover_says_what_happened_and_what_to_do() -> None:
         "Done: db2:3306 accepts writes since 2026-12-24 03:00:00 UTC; replicas below it: 0.",
         "Writes: refused for about 0.2 s.",
         "Loss: none.",
-        "To do: nothing now; when db1:3306 runs again: `primacy rejoin db1:3306`.",
+        "At risk: anti-flapping blocks the next automatic failover until 2026-12-24 04:00:01 UTC.",
+        "To do now: check the cluster, then allow the next failover with"
+        " `primacy acknowledge 0b8e4d3a-0000-4000-8000-00000000000a --comment …`.",
+        "To do: when db1:3306 runs again: `primacy rejoin db1:3306`.",
         "Details: `primacy recoveries show 0b8e4d3a-0000-4000-8000-00000000000a`.",
     )
 
@@ -110,7 +117,7 @@ def test_severity_follows_the_outcome(recovery: Recovery, severity: Severity, pa
 
 
 def test_no_message_about_changes_that_an_operator_makes_step_by_step() -> None:
-    assert of_recovery(replace(FAILOVER, kind=RecoveryKind.TOPOLOGY_CHANGE)) is None
+    assert of_recovery(replace(FAILOVER, kind=RecoveryKind.TOPOLOGY_CHANGE), HOUR) is None
 
 
 BLOCKED = BlockedFinding(
@@ -125,8 +132,32 @@ def test_message_about_a_blocked_recovery_says_how_to_unblock_it() -> None:
     assert told.lines[2].startswith("To do: end the downtime.")
 
 
-def alarm(subject: str, began: datetime = START) -> Alarm:
-    return Alarm(Severity.WARNING, "shop", subject, "server_down", "it does not respond", "start it", began)
+def alarm(server: str, began: datetime = START, reason: str = "server-down") -> Condition:
+    condition = problem(Condition.TYPE_MONITORED, reason, "it does not respond", "start it", InstanceKey.parse(server))
+    condition.transition_time.FromDatetime(began)
+    return condition
+
+
+def events(
+    recoveries: list[Recovery], blocked: list[BlockedFinding], alarms: list[Condition], now: datetime
+) -> list[str]:
+    clusters = [cluster_health("c1", "shop", alarms)] if alarms else []
+    messages = current_events(recoveries, blocked, {OLD: FINDING}, FleetHealth(), clusters, lambda _: HOUR, now)
+    return [notification.event for notification in messages]
+
+
+def test_one_outage_is_one_message_and_a_later_problem_is_another() -> None:
+    alarms = [alarm("db3:3306"), alarm("db1:3306", START, "failover-refused"), alarm("db4:3306", START + HOUR)]
+    assert events([], [], alarms, START + HOUR) == ["server-down db3:3306", "server-down db4:3306"]
+
+
+def test_loss_of_quorum_reaches_the_targets_of_every_cluster() -> None:
+    fleet = FleetHealth(conditions=[problem(Condition.TYPE_QUORUM, "no-quorum", "no leader", "start nodes")])
+    fleet.conditions[0].transition_time.FromDatetime(START)
+    assert of_lost_quorum(fleet, START + timedelta(seconds=3)) is None
+    notification = of_lost_quorum(fleet, START + timedelta(seconds=10))
+    assert notification is not None
+    assert Target("json://a", Severity.CRITICAL, "shop*").wants(notification)
 
 
 @pytest.mark.parametrize(
@@ -136,23 +167,20 @@ def alarm(subject: str, began: datetime = START) -> Alarm:
         pytest.param(
             [BLOCKED], [alarm("db1:3306")], 10, ["blocked db1:3306 downtime"], id="one-message-about-a-server"
         ),
-        pytest.param([], [alarm("db3:3306")], 10, ["server_down db3:3306"], id="replica"),
+        pytest.param([], [alarm("db3:3306")], 10, ["server-down db3:3306"], id="replica"),
         pytest.param([replace(BLOCKED, blocker=BlockerKind.NOT_LEADER)], [], 99, [], id="the-leader-acts"),
     ],
 )
 def test_people_are_told_what_lasts(
-    blocked: list[BlockedFinding], alarms: list[Alarm], after_s: int, told: list[str]
+    blocked: list[BlockedFinding], alarms: list[Condition], after_s: int, told: list[str]
 ) -> None:
-    found = current_events([], blocked, alarms, {OLD: FINDING}, START + timedelta(seconds=after_s))
-    assert [each.event for each in found] == told
+    assert events([], blocked, alarms, START + timedelta(seconds=after_s)) == told
 
 
 def test_alarm_about_a_replaced_primary_is_covered_until_something_new_happens() -> None:
     soon, later = START + timedelta(seconds=20), START + timedelta(hours=5)
-    found = current_events([FAILOVER], [], [alarm("db1:3306"), alarm("db1:3306", soon)], {}, soon)
-    assert [each.event for each in found] == [FAILOVER.recovery_id]
-    found = current_events([FAILOVER], [], [alarm("db1:3306", later)], {}, later)
-    assert [each.event for each in found] == ["server_down db1:3306"]
+    assert events([FAILOVER], [], [alarm("db1:3306"), alarm("db1:3306", soon)], soon) == [FAILOVER.recovery_id]
+    assert events([FAILOVER], [], [alarm("db1:3306", later)], later) == ["server-down db1:3306"]
 
 
 def test_targets_choose_by_severity_and_cluster() -> None:

@@ -44,10 +44,10 @@ class Group:
 
 @asynccontextmanager
 async def running(notifier: Notifier, events: Iterable[Notification] = ()) -> AsyncIterator[None]:
-    async def current() -> Iterable[Notification]:
+    def current() -> Iterable[Notification]:
         return events
 
-    tasks = [asyncio.ensure_future(each) for each in (notifier.run(), notifier.watch(current, 0, 0.001))]
+    tasks = [asyncio.ensure_future(each) for each in (notifier.run(), notifier.watch(current, lambda: None, 0, 0.001))]
     yield
     for task in tasks:
         task.cancel()

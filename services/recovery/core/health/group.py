@@ -24,7 +24,6 @@ from services.shared.registry.items import Registry, author
 STALE_AFTER: Final = timedelta(seconds=15)
 """Three poll periods: if the newest reading of all servers is older, discovery has stopped probing."""
 RENEW_WITHIN: Final = timedelta(days=14)
-NO_QUORUM: Final = "no-quorum"
 
 not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
 _not_monitored: Final = partial(problem, Condition.TYPE_MONITORED)
@@ -64,6 +63,11 @@ class GroupView:
     def reports(self) -> list[NodeReport]:
         """The reports of all nodes that respond, in the same order on every node."""
         return sorted((self.local, *filter(None, self.peers.values())), key=lambda report: report.node)
+
+    @property
+    def reports_lost_quorum(self) -> bool:
+        """Whether this node is the one to send the message: the first of those in contact, none of which leads."""
+        return self.reports[0] is self.local and not any(report.holds_lease for report in self.reports)
 
 
 def service_down(node: str, service: str) -> Condition:
@@ -144,7 +148,7 @@ def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
         return None
     evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
     return problem(
-        Condition.TYPE_QUORUM, NO_QUORUM, evidence, "start or reconnect a majority of the nodes", critical=True
+        Condition.TYPE_QUORUM, "no-quorum", evidence, "start or reconnect a majority of the nodes", critical=True
     )
 
 

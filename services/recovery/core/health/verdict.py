@@ -17,6 +17,8 @@ from services.shared.topology.key import InstanceKey
 
 PENDING_FOR: Final = timedelta(seconds=5)
 """Long enough for an election, the restart of a service, or the second attempt of a login."""
+_CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
+"""The limit while another condition is pending: a replica that restarts is also missing as a candidate."""
 DATA_CENTER_LOST: Final = "data-center-lost"
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
@@ -76,7 +78,7 @@ def cause_of(conditions: Iterable[Condition]) -> Condition:
 
 def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
     """Return whether the alarm about the group covers a problem of a cluster. It never covers a critical one."""
-    reasons = {condition.reason for condition in group if condition.reason}
+    reasons = {condition.reason for condition in group}
     return cause.severity != SEVERITY_CRITICAL and not reasons.isdisjoint((cause.reason, DATA_CENTER_LOST))
 
 
@@ -85,10 +87,15 @@ def type_name(condition: Condition) -> str:
     return Condition.Type.Name(condition.type).removeprefix("TYPE_").title().replace("_", "")
 
 
-def dated(condition: Condition, earlier: Iterable[Condition], now: datetime) -> Condition:
+def dated(
+    condition: Condition, earlier: Iterable[Condition], now: datetime, causes: Iterable[Condition] = ()
+) -> Condition:
     """Return a condition with its transition time, and pending if it was healthy until recently.
 
     A change of the cause neither restarts that period nor ends an alarm.
+
+    Args:
+        causes: Conditions of which this one may be a consequence.
     """
     before = next((known for known in earlier if known.type == condition.type), None)
     result, is_healthy = deepcopy(condition), verdict_of(condition) == pb.VERDICT_HEALTHY
@@ -98,7 +105,8 @@ def dated(condition: Condition, earlier: Iterable[Condition], now: datetime) -> 
     else:
         since = before.transition_time.ToDatetime(UTC)
         result.transition_time.FromDatetime(since if before.pending or before.status == condition.status else now)
-        result.pending = before.pending and timedelta() <= now - since < PENDING_FOR
+        period = _CONSEQUENCE_PENDING_FOR if any(cause.pending for cause in causes) else PENDING_FOR
+        result.pending = before.pending and timedelta() <= now - since < period
     return result
 
 
@@ -122,7 +130,7 @@ def analysed_conditions(
 def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:
     cause = cause_of(conditions)
     verdict = verdict_of(cause)
-    cause_type = None if verdict == pb.VERDICT_HEALTHY else cause.type
+    cause_type = Condition.TYPE_UNSPECIFIED if verdict == pb.VERDICT_HEALTHY else cause.type
     return pb.ClusterHealth(cluster_id=cluster_id, name=name, conditions=conditions, verdict=verdict, cause=cause_type)
 
 

@@ -1,15 +1,20 @@
-"""Messages to people about recoveries, blocked ones and alarms, and which target gets which of them. Pure."""
+"""Messages to people about recoveries, blocked ones and the verdict, and which target gets which of them. Pure."""
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from fnmatch import fnmatchcase
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import health_pb2
+
 from services.recovery.core.gates.registry_gates import moment
+from services.recovery.core.health.readiness import RECOVERY_BLOCKED
+from services.recovery.core.health.verdict import is_explained_by, type_name, verdict_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
@@ -24,7 +29,9 @@ BLOCKED_AFTER: Final = timedelta(seconds=10)
 RECENT: Final = timedelta(minutes=10)
 """Maximum age of an ended recovery about which a new leader still sends a message."""
 _CONSEQUENCE: Final = timedelta(minutes=1)
-"""An alarm that begins within this time after a recovery counts as its consequence."""
+"""An alarm that begins within this time of a recovery, or of a worse alarm, counts as its consequence."""
+_HAVE_OWN_MESSAGE: Final = (RECOVERY_BLOCKED, "anti-flapping")
+"""Reasons of conditions that the message about a recovery has reported."""
 _LONG_AGO: Final = datetime.min.replace(tzinfo=UTC)
 _SILENT: Final = frozenset({BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN})
 """Blockers that are part of a recovery's normal course."""
@@ -46,11 +53,13 @@ class Notification:
     """One message.
 
     Attributes:
+        cluster: Its name; empty = it concerns all clusters.
         title: One line about what happened; pagers show only this.
         lines: What failed and when, what was done, what may be lost, what to do; one fact per line.
         event: Identifies the event in the whole group, which sends one message about it.
         begin_time: When the event began; None = now.
         recovery: The recovery that it is about, for links; None = no recovery.
+        leaderless: There is no leader that could send it in place of this node.
     """
 
     severity: Severity
@@ -60,24 +69,7 @@ class Notification:
     event: str = ""
     begin_time: datetime | None = None
     recovery: Recovery | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Alarm:
-    """A problem that analysis reports, and that has lasted too long for a restart or a switchover.
-
-    Attributes:
-        subject: `host:port` of the server, or the name of a lost data centre.
-        remedy: The command or action that solves it; empty = not known.
-    """
-
-    severity: Severity
-    cluster: str
-    subject: str
-    kind: str
-    seen: str
-    remedy: str
-    begin_time: datetime
+    leaderless: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +87,8 @@ class Target:
     clusters: str = "*"
 
     def wants(self, notification: Notification) -> bool:
-        return notification.severity >= self.severity and fnmatchcase(notification.cluster, self.clusters)
+        matches = not notification.cluster or fnmatchcase(notification.cluster, self.clusters)
+        return matches and notification.severity >= self.severity
 
     @property
     def name(self) -> str:
@@ -129,12 +122,18 @@ def parse_targets(lines: Iterable[str]) -> tuple[Target, ...]:
     return tuple(targets)
 
 
-def of_recovery(recovery: Recovery) -> Notification | None:
+def of_recovery(recovery: Recovery, block_period: timedelta) -> Notification | None:
     """Return the message about an ended recovery; None = an operator requested the change, and needs no message."""
     if recovery.kind in (RecoveryKind.TOPOLOGY_CHANGE, RecoveryKind.RECONNECT):
         return None
     cluster = recovery.cluster_alias or recovery.cluster_id
-    facts = (*_problem(recovery), *_outcome(recovery), *_lost(recovery), *_to_do(recovery))
+    facts = (
+        *_problem(recovery),
+        *_outcome(recovery),
+        *_lost(recovery),
+        *_next_failover(recovery, block_period),
+        *_to_do(recovery),
+    )
     return Notification(
         _severity(recovery),
         cluster,
@@ -165,19 +164,47 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
     )
 
 
-def of_alarm(alarm: Alarm) -> Notification:
-    """Return the message about a problem that no recovery solves."""
+def of_condition(condition: Condition, cluster: str = "") -> Notification:
+    """Return the message about a condition of a cluster, or of the group, that is not true."""
+    state = "false" if condition.status == Condition.STATUS_FALSE else "unknown"
     return Notification(
-        alarm.severity,
-        alarm.cluster,
-        f"{alarm.cluster}: {alarm.subject}: {alarm.seen.rstrip('.')}",
+        Severity.CRITICAL if verdict_of(condition) == health_pb2.VERDICT_CRITICAL else Severity.WARNING,
+        cluster,
+        f"{cluster or 'primacy'}: {condition.evidence.rstrip('.')}",
         (
-            f"Problem: {alarm.kind.replace('_', ' ')} at {alarm.subject}{_since(alarm.begin_time)}.",
-            f"To do: {alarm.remedy.rstrip('.') or '`primacy findings` shows more'}.",
+            f"Problem: {type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
+            f"To do: {condition.remedy.rstrip('.') or '`primacy status` shows more'}.",
         ),
-        f"{alarm.kind} {alarm.subject}",
-        alarm.begin_time,
+        f"{condition.reason} {_server_of(condition) or cluster or condition.evidence.partition(':')[0]}",
+        _begin_of(condition),
     )
+
+
+def of_lost_quorum(fleet: health_pb2.FleetHealth, now: datetime) -> Notification | None:
+    """Return the message about a group without a leader; None: it has one, or had one a moment ago."""
+    quorum = next((cause for cause in fleet.conditions if cause.type == Condition.TYPE_QUORUM and cause.reason), None)
+    if quorum is None or now - _begin_of(quorum) < BLOCKED_AFTER:
+        return None
+    event = f"{quorum.reason} {moment(_begin_of(quorum))}"  # Each loss counts, even within an hour of the last one.
+    return replace(of_condition(quorum), severity=Severity.CRITICAL, event=event, leaderless=True)
+
+
+def _alarms(conditions: Iterable[Condition]) -> list[Condition]:
+    """Return the worst condition of each outage: one failure makes several false at about the same time."""
+    alarms: list[Condition] = []
+    for condition in sorted(conditions, key=verdict_of, reverse=True):
+        is_consequence = any(abs(_begin_of(condition) - _begin_of(alarm)) < _CONSEQUENCE for alarm in alarms)
+        if verdict_of(condition) > health_pb2.VERDICT_PENDING and not is_consequence:
+            alarms.append(condition)
+    return alarms
+
+
+def _begin_of(condition: Condition) -> datetime:
+    return condition.transition_time.ToDatetime(UTC)
+
+
+def _server_of(condition: Condition) -> str:
+    return str(InstanceKey(condition.instance.host, condition.instance.port)) if condition.HasField("instance") else ""
 
 
 def example(now: datetime) -> Notification:
@@ -199,7 +226,8 @@ def example(now: datetime) -> Notification:
             detect_time=began,
             start_time=began,
             end_time=now,
-        )
+        ),
+        timedelta(hours=1),
     )
     assert notification is not None
     test = "This is only a TEST. A message about a real failover looks like this:"
@@ -214,8 +242,10 @@ def example(now: datetime) -> Notification:
 def current_events(
     recoveries: Iterable[Recovery],
     blocked: Iterable[BlockedFinding],
-    alarms: Iterable[Alarm],
     findings: Mapping[InstanceKey, Finding],
+    fleet: health_pb2.FleetHealth,
+    clusters: Iterable[health_pb2.ClusterHealth],
+    block_period_of: Callable[[str], timedelta],
     now: datetime,
 ) -> list[Notification]:
     """Return a message for each event that people must know of at the moment."""
@@ -229,15 +259,26 @@ def current_events(
         if blocked_finding.since_time is not None and now - blocked_finding.since_time >= BLOCKED_AFTER
     )
     covered = _covered(known, now)
-    further = (
-        alarm
-        for alarm in alarms
-        if alarm.subject not in held and alarm.begin_time > covered.get(alarm.subject, _LONG_AGO)
-    )
+    worst_last = sorted(fleet.conditions, key=verdict_of)
+    of_group = {alarm.reason: alarm for alarm in worst_last if verdict_of(alarm) > health_pb2.VERDICT_PENDING}
+
+    def is_news(alarm: Condition) -> bool:
+        server = _server_of(alarm)
+        is_reported = server in held or _begin_of(alarm) <= covered.get(server, _LONG_AGO)
+        return (
+            not is_reported and alarm.reason not in _HAVE_OWN_MESSAGE and not is_explained_by(alarm, fleet.conditions)
+        )
+
     return [
-        *filter(None, map(of_recovery, ended)),
+        *filter(None, (of_recovery(recovery, block_period_of(recovery.cluster_id)) for recovery in ended)),
         *(of_blocked(blocked_finding, findings.get(blocked_finding.instance)) for blocked_finding in lasting),
-        *map(of_alarm, further),
+        *map(of_condition, of_group.values()),
+        *(
+            of_condition(alarm, cluster.name)
+            for cluster in clusters
+            if cluster.verdict > health_pb2.VERDICT_PENDING
+            for alarm in _alarms(filter(is_news, cluster.conditions))
+        ),
     ]
 
 
@@ -256,7 +297,7 @@ def digest(notifications: Sequence[Notification]) -> Notification:
         (
             *titles,
             *((f"and {further} more.",) if further else ()),
-            "To do: `primacy findings` and `primacy recoveries` list them.",
+            "To do: `primacy status` and `primacy recoveries` list them.",
         ),
     )
 
@@ -266,7 +307,7 @@ def _covered(recoveries: Iterable[Recovery], now: datetime) -> dict[str, datetim
     until: dict[str, datetime] = {}
     for recovery in recoveries:
         end = (recovery.end_time or now) + _CONSEQUENCE
-        for server in filter(None, (recovery.failed, recovery.successor, *recovery.lost_replicas)):
+        for server in (recovery.failed, *recovery.lost_replicas):
             until[str(server)] = max(end, until.get(str(server), end))
     return until
 
@@ -382,6 +423,13 @@ def _lost(recovery: Recovery) -> Facts:
         yield "Loss", f"not known: {loss.proof.rstrip('.')}"
 
 
+def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
+    if recovery.state.promoted and recovery.counts_as_promotion and recovery.end_time and not recovery.acknowledgement:
+        until, acknowledge = moment(recovery.end_time + block_period), f"primacy acknowledge {recovery.recovery_id}"
+        yield "At risk", f"anti-flapping blocks the next automatic failover until {until}"
+        yield "To do now", f"check the cluster, then allow the next failover with `{acknowledge} --comment …`"
+
+
 def _to_do(recovery: Recovery) -> Facts:
     failed = recovery.failed
     if recovery.lost_replicas:
@@ -393,5 +441,5 @@ def _to_do(recovery: Recovery) -> Facts:
     elif _may_have_lost(recovery):
         yield "To do", f"keep the data of {failed}: when it runs again, `primacy errant show {failed}` lists the loss"
     elif recovery.kind.begins_with_freeze and recovery.state.promoted:
-        yield "To do", f"nothing now; when {failed} runs again: `primacy rejoin {failed}`"
+        yield "To do", f"when {failed} runs again: `primacy rejoin {failed}`"
     yield "Details", f"`primacy recoveries show {recovery.recovery_id}`"

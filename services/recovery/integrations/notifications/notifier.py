@@ -157,7 +157,7 @@ class Notifier:
         log_with(recovery_id="" if notification.recovery is None else notification.recovery.recovery_id)
         for attempt, pause_s in enumerate(_PAUSES_S):
             await asyncio.sleep(pause_s)
-            if attempt and not self._leads():
+            if attempt and not self._leads() and not notification.leaderless:
                 problem += "; the new leader tries again"
                 break
             problem = await self._send(target, notification)
@@ -170,14 +170,16 @@ class Notifier:
 
     async def watch(
         self,
-        events: Callable[[], Awaitable[Iterable[Notification]]],
+        events: Callable[[], Iterable[Notification]],
+        lost_quorum: Callable[[], Notification | None],
         settle_s: float = SETTLE_S,
         period_s: float = _PERIOD_S,
     ) -> NoReturn:
         """Send messages about all current events while this node leads, until cancelled.
 
         Args:
-            events: Returns a message for each; raises `DependencyUnavailable`.
+            events: Returns a message for each.
+            lost_quorum: Returns the only message that a node sends while it does not lead, if it is due.
             settle_s: How long to wait after this node has become the leader.
         """
         led_since_s, is_known = math.inf, False
@@ -185,6 +187,8 @@ class Notifier:
             await asyncio.sleep(period_s)
             if not self._leads():
                 led_since_s, is_known = math.inf, False
+                if (notification := lost_quorum()) is not None:
+                    self.send(notification)
                 continue
             led_since_s = min(led_since_s, time.monotonic())
             if time.monotonic() - led_since_s < settle_s:
@@ -192,7 +196,7 @@ class Notifier:
             try:
                 if not is_known:
                     self._sent_times, is_known = {**self._sent_times, **await self._sent.recent()}, True
-                for event in await events():
+                for event in events():
                     self.send(event)
             except DependencyUnavailable as error:
                 log.debug("recovery.notifications_wait", extra={"problem": str(error)})

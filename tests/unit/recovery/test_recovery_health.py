@@ -1,0 +1,165 @@
+"""The verdict is healthy only with evidence, and names what would prevent a failover."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition, LostDataCenter
+from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
+from primacy.consensus.v1.registry_pb2 import Setting
+from primacy.recovery.v1 import health_pb2 as pb
+
+from services.recovery.clients.nodes import hook_problems
+from services.recovery.core.health.group import GroupView, why_blind
+from services.recovery.core.health.readiness import login_failed
+from services.recovery.core.health.verdict import OF_ANALYSIS
+from services.recovery.core.hooks import Hook, HookPoint, Hooks, RunProgram
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.health import HealthMonitor
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import LossRule, Mode, WithoutObservers
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.server import SemiSync
+from services.shared.topology.snapshot import TopologySnapshot
+from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.node import FINDING, Node
+from tests.support.recovery.topologies import (
+    ACKER,
+    CLUSTER,
+    NOW,
+    READ,
+    SEMI_SYNC,
+    P,
+    key,
+    primary,
+    replica,
+    snapshot,
+    uuid,
+)
+from tests.support.registry_items import policy_item
+
+
+def report(node: str, **changes: Any) -> pb.NodeReport:
+    fields: dict[str, Any] = {"has_readings": True, "state_digest": "aa", "checked_cluster_ids": [CLUSTER], **changes}
+    return pb.NodeReport(node=node, **fields)
+
+
+class Scene:
+    """A healthy cluster and a group of two nodes, as node1 knows them."""
+
+    def __init__(self, semi_sync: SemiSync = SEMI_SYNC) -> None:
+        replicas = [replica(name, io_state=ThreadState.ON, semi_sync=ACKER) for name in "ab"]
+        servers = (primary(reading=READ, semi_sync=semi_sync), *replicas)
+        self.node, self.now = Node(FakeFleet(*servers)), NOW
+        self.state = self.node.node_state
+        self.state.replace_topology(snapshot(*servers))
+        self.state.change_primaries([PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1)], first=True)
+        proven = [Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS]
+        self.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=proven)], first=True)
+        status = GetStatusResponse(quorum_have=2, quorum_need=2)
+        self.view = GroupView(report("node1", holds_lease=True), status, {"node2": report("node2")})
+        self.monitor = HealthMonitor(self.node.app, lambda: self.view, lambda: self.now)
+
+    async def verdict(self, after_s: float = 0) -> int:
+        self.now += timedelta(seconds=after_s)
+        await self.monitor.refresh()
+        return self.monitor.fleet.verdict
+
+    @property
+    def ready(self) -> Condition:
+        return self.monitor.clusters[CLUSTER].conditions[-1]
+
+
+@pytest.mark.parametrize(
+    ("semi_sync", "policy", "reason"),
+    [
+        (SemiSync(source_enabled=False), {"loss_rule": LossRule.LOSSLESS}, "failover-refused"),
+        (SEMI_SYNC, {"loss_rule": LossRule.LOSSLESS}, "silent-primary-refused"),
+        (SEMI_SYNC, {"loss_rule": LossRule.BOUNDED, "max_lost_transactions": 5}, "silent-primary-refused"),
+        (replace(SEMI_SYNC, timeout=timedelta(days=1)), {"loss_rule": LossRule.LOSSLESS}, ""),
+        (SEMI_SYNC, {"fence_required": True}, "no-fencing-hook"),
+        (SEMI_SYNC, {"promotion_ignore_hosts": (".",)}, "failover-refused"),
+        (SEMI_SYNC, {"min_observers": 3, "without_observers": WithoutObservers.WAIT}, "observers"),
+    ],
+)
+async def test_policy_that_would_refuse_shows_at_once(semi_sync: SemiSync, policy: dict[str, Any], reason: str) -> None:
+    scene = Scene(semi_sync)
+    assert await scene.verdict() == pb.VERDICT_HEALTHY
+    scene.node.apply_registry(policy_item(FLEET, **policy))
+    assert await scene.verdict() == (pb.VERDICT_PENDING if reason else pb.VERDICT_HEALTHY)
+    assert scene.ready.reason == reason
+
+
+MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/vip",))),))
+
+
+@pytest.mark.parametrize(
+    ("peer", "verdict", "summary"),
+    [
+        (None, pb.VERDICT_WARNING, "node2 does not respond"),
+        (report("node2", version="2"), pb.VERDICT_WARNING, "node2 runs 2"),
+        (report("node2", mode="observe"), pb.VERDICT_WARNING, "node2 in mode observe"),
+        (report("node2", state_digest="bb"), pb.VERDICT_CRITICAL, "states differ"),
+        (report("node2", state_digest="bb", applied_index=9), pb.VERDICT_HEALTHY, "healthy"),
+        (report("node2", checked_cluster_ids=[]), pb.VERDICT_UNKNOWN, "node2 has not checked"),
+        (report("node2", checked_cluster_ids=[CLUSTER, "c2"]), pb.VERDICT_UNKNOWN, "node1 does not know"),
+        (report("node2", login_problems={CLUSTER: login_failed("node2", P, "denied")}), pb.VERDICT_WARNING, "denied"),
+        (report("node2", problems=hook_problems("node2", MISSING_HOOK)), pb.VERDICT_WARNING, "/missing/vip"),
+    ],
+)
+async def test_evidence_of_another_node_counts(peer: pb.NodeReport | None, verdict: int, summary: str) -> None:
+    scene = Scene()
+    scene.view = replace(scene.view, peers={"node2": peer})
+    await scene.verdict()
+    assert await scene.verdict(after_s=5) == verdict
+    assert summary in scene.monitor.fleet.summary
+
+
+async def test_lost_data_centre_is_critical() -> None:
+    scene = Scene()
+    scene.view = replace(scene.view, lost_data_centers=[LostDataCenter(name="east")])
+    await scene.verdict()
+    assert await scene.verdict(after_s=5) == pb.VERDICT_CRITICAL
+
+
+async def test_old_readings_prove_nothing() -> None:
+    scene = Scene()
+    await scene.verdict()
+    scene.view = replace(scene.view, blindness=why_blind("node1", (), timedelta(seconds=16)))
+    await scene.verdict()
+    assert {condition.status for condition in scene.monitor.clusters[CLUSTER].conditions} == {Condition.STATUS_UNKNOWN}
+
+
+async def test_mode_advise_is_accepted_and_the_off_switch_is_not() -> None:
+    scene = Scene()
+    scene.node.apply_registry(policy_item(FLEET, mode=Mode.ADVISE))
+    assert await scene.verdict() == pb.VERDICT_HEALTHY
+    assert (scene.ready.status, scene.ready.accepted) == (Condition.STATUS_FALSE, "the mode is advise")
+    scene.node.apply_registry(policy_item(FLEET, mode=Mode.ACT), Setting(name="recoveries", value="off"))
+    assert await scene.verdict() == pb.VERDICT_PENDING
+    assert scene.ready.reason == "recoveries-off"
+
+
+async def test_changed_cluster_is_not_ready_while_its_rehearsal_waits_for_a_failover_elsewhere() -> None:
+    scene = Scene()
+    await scene.verdict()
+    scene.node.find(replace(FINDING, cluster_id="other", instance=key("other"), detect_time=scene.now))
+    scene.state.change_topology(2, [replica("c")], (), (), ())
+    assert await scene.verdict() == pb.VERDICT_PENDING
+    assert not scene.monitor.clusters[CLUSTER].HasField("rehearsal")
+    assert await scene.verdict(after_s=3) == pb.VERDICT_HEALTHY
+
+
+async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy() -> None:
+    scene = Scene()
+    watch = scene.monitor.watch()
+    assert [cluster.name for cluster in (await anext(watch)).changed] == ["shop"]
+    await scene.verdict(after_s=1)
+    scene.state.replace_topology(TopologySnapshot())
+    await scene.verdict()
+    assert list((await anext(watch)).removed_cluster_ids) == [CLUSTER]
+    assert await scene.verdict(after_s=5) == pb.VERDICT_UNKNOWN
+    await watch.aclose()
