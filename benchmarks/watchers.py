@@ -18,7 +18,7 @@ from benchmarks.report import progress, report
 from benchmarks.scripted_fleet import ScriptedProber, fleet_of
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.core.model import Remembered
-from services.discovery.preflight_runner import PreflightRunner
+from services.discovery.inspection import Inspector
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
@@ -41,7 +41,7 @@ async def measure_watchers(bench: str, instances: int, watchers: int, runs: int)
         writer.start()
         app = DiscoveryApp(DiscoverySettings(seeds=tuple(map(str, fleet))), clock, writer, Remembered())
         server = GrpcServer(DiscoverySettings(), DOMAIN, ERRORS, (SERVICE,))
-        inspection = PreflightRunner(app, OperatorQueries(ConnectionSettings("nobody", ""), 1))
+        inspection = Inspector(app, OperatorQueries(ConnectionSettings("nobody", ""), 1))
         servicer = DiscoveryServicer(app, HistoryQueries(store), SystemResolver(timedelta(seconds=1)), inspection)
         discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(servicer, server.grpc)
         port = server.listen("127.0.0.1:0")

@@ -10,14 +10,18 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, NoReturn, TypeVar
 
+from primacy.analysis.v1.analysis_pb2 import PreflightResponse
+
 from services.analysis.clients import JournalClient, PeerClient
+from services.analysis.convert import inspection_from_proto
 from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
+from services.analysis.core.checks.outages import LostCenter
+from services.analysis.core.checks.preflight import report
 from services.analysis.core.description import Explanation, is_listed, is_pending, place_of, severity_of
 from services.analysis.core.evidence import PeerVerdicts, ProbeRequests
 from services.analysis.core.kinds import Notice, Severity
 from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VerdictChanges
-from services.analysis.core.outages import LostCenter
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.ports import Health, TopologySource
 from services.shared.registry.client import RegistryClient
@@ -389,6 +393,15 @@ class AnalysisApp:
         if isinstance(subject, InstanceKey):
             return (self._explain_instance(subject),)
         return tuple(map(self._explain_instance, self._analyst.analysed_members(self._cluster_id(subject))))
+
+    async def preflight(self, cluster: str) -> PreflightResponse:
+        """Read a cluster now, and return what would break or slow its failover; raises as `list_findings`."""
+        if not cluster:
+            raise InvalidField("cluster", "is required: the id of a cluster, or its exact alias")
+        await self._synced.wait()
+        cluster_id = self._cluster_id(cluster)
+        inspection = await self._source.inspect(cluster_id)
+        return report(*inspection_from_proto(inspection, self._analyst.context_of(cluster_id, self._clock())))
 
     def _explain_instance(self, key: InstanceKey) -> Explanation:
         explanation = self._analyst.explain(key, self._clock())

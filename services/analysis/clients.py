@@ -31,6 +31,7 @@ from services.shared.topology.follower import TopologyFollower
 from services.shared.topology.key import InstanceKey
 
 _READ_TIMEOUT_S: Final = 5.0
+_INSPECT_TIMEOUT_S: Final = 120.0
 
 
 class DiscoveryClient:
@@ -52,6 +53,14 @@ class DiscoveryClient:
         try:
             request = discovery_pb2.RefreshRequest(endpoint=key_to_proto(key))
             await self._stub.Refresh(request, timeout=_READ_TIMEOUT_S, metadata=forwarded_caller())
+        except grpc.aio.AioRpcError as error:
+            raise DependencyUnavailable(self._name, transport_message(error)) from None
+
+    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+        """Read the servers of a cluster now, with their variables and accounts."""
+        try:
+            request = discovery_pb2.InspectRequest(cluster=cluster_id)
+            return await self._stub.Inspect(request, timeout=_INSPECT_TIMEOUT_S, metadata=forwarded_caller())
         except grpc.aio.AioRpcError as error:
             raise DependencyUnavailable(self._name, transport_message(error)) from None
 

@@ -7,10 +7,11 @@ from datetime import datetime, timedelta
 
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.changelog import FindingChange
+from services.analysis.core.checks.model import Account, ClusterReading, PreflightReading
+from services.analysis.core.checks.outages import LostCenter
 from services.analysis.core.description import Explanation, is_pending, remedy, severity_of, way_out
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import (
@@ -21,7 +22,6 @@ from services.analysis.core.kinds import (
     NoticeKind,
     RecoveryClass,
     Severity,
-    StructureWarning,
 )
 from services.analysis.core.model import (
     ConditionTrace,
@@ -35,14 +35,17 @@ from services.analysis.core.model import (
     TopologyDelta,
     TopologyProgress,
     VerdictChanges,
-    WarningTrace,
     Witness,
+    endpoint_of,
 )
-from services.analysis.core.outages import LostCenter
 from services.analysis.core.replica import InstanceType, ReplicaCounts
+from services.analysis.core.view import ClusterContext, ClusterView
+from services.shared.mysql.inspection import EXEMPT, USERS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.runtime.mapping import duration_from_proto, duration_to_proto, enum_mapping, mapping, time_to_proto
 from services.shared.topology.convert import (
+    cluster_from_proto,
+    instance_from_proto,
     instance_to_proto,
     key_from_proto,
     key_to_proto,
@@ -80,6 +83,29 @@ def event_from_proto(message: discovery_pb2.WatchTopologyResponse) -> TopologyEv
             return None
 
 
+def inspection_from_proto(
+    message: discovery_pb2.InspectResponse, context: ClusterContext
+) -> tuple[ClusterReading, ClusterView]:
+    """Return the input of a preflight."""
+    servers = tuple(
+        PreflightReading(
+            instance_from_proto(server.instance),
+            variables=server.variables or None,
+            origins=server.origins,
+            persisted=server.persisted,
+            probes=Account(server.probes.name, tuple(server.probes.grants) or None),
+            recoveries=Account(server.recoveries.name, tuple(server.recoveries.grants) or None),
+            replication_users=None if USERS in server.gaps else server.replication_users,
+            exempt_accounts=None if EXEMPT in server.gaps else tuple(server.exempt_accounts),
+            gaps=server.gaps,
+        )
+        for server in message.servers
+    )
+    cluster = cluster_from_proto(message.cluster)
+    members = (*(server.instance for server in servers), *map(instance_from_proto, message.unread))
+    return ClusterReading(cluster.primary, servers, message.replication_user), ClusterView(cluster, members, context)
+
+
 def subject_from_proto(request: pb.ExplainRequest | pb.ListChangesRequest) -> InstanceKey | str | None:
     """Return the subject of the request: an instance, a cluster name, or None if the request names neither."""
     match request.WhichOneof("subject"):
@@ -94,7 +120,7 @@ def subject_from_proto(request: pb.ExplainRequest | pb.ListChangesRequest) -> In
 def change_to_proto(change: FindingChange) -> pb.FindingChange:
     return pb.FindingChange(
         number=change.number,
-        instance=_endpoint(change.instance),
+        instance=endpoint_of(change.instance),
         cluster_id=change.cluster_id,
         before=kind_to_proto(change.before),
         after=kind_to_proto(change.after),
@@ -113,10 +139,6 @@ def kind_to_proto(kind: FindingKind | NoticeKind) -> pb.FindingKind.ValueType:
     return pb.FindingKind.Value(f"FINDING_KIND_{kind.name}")
 
 
-def warning_to_proto(warning: StructureWarning) -> pb.StructureWarning.ValueType:
-    return pb.StructureWarning.Value(f"STRUCTURE_WARNING_{warning.name}")
-
-
 def reported_to_proto(reported: Reported, now: datetime) -> pb.Finding:
     """Return a finding or notice as a message; `now` determines whether it is already an alarm."""
     message = finding_to_proto(reported) if isinstance(reported, Finding) else _notice_to_proto(reported)
@@ -129,7 +151,7 @@ def _notice_to_proto(notice: Notice) -> pb.Finding:
     return pb.Finding(
         cluster_id=notice.cluster_id,
         cluster_alias=notice.cluster_alias,
-        instance=_endpoint(notice.instance),
+        instance=endpoint_of(notice.instance),
         kind=kind_to_proto(notice.kind),
         description=notice.seen,
         remedy=notice.remedy,
@@ -152,16 +174,15 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         counts=_counts_to_proto(finding.counts),
         detect_time=time_to_proto(finding.detect_time),
         server_uuid=finding.server_uuid,
-        replicas=[_endpoint(key) for key in finding.replicas],
+        replicas=[endpoint_of(key) for key in finding.replicas],
         evidence_time=time_to_proto(finding.evidence_time),
         downtimed=finding.downtimed,
-        structure_warnings=[warning_to_proto(warning) for warning in finding.warnings],
         orchestrator_warnings=[warning.orchestrator_name for warning in finding.warnings],
         instance_type=_type_to_proto(finding.instance_type),
         replicas_downtimed=finding.replicas_downtimed,
         skippable=finding.skippable,
         connection_test_time=time_to_proto(finding.connection_test_time),
-        sources=[_endpoint(key) for key in finding.sources],
+        sources=[endpoint_of(key) for key in finding.sources],
         emergencies=[_emergency_to_proto(action) for action in finding.kind.consequence.emergency],
         recovery=_recovery_to_proto(finding.kind.consequence.recovery),
         registered=finding.kind.consequence.registered,
@@ -191,7 +212,7 @@ def verdicts_to_proto(
     return pb.WatchVerdictsResponse(
         node=node,
         changed=[_verdict_to_proto(verdict) for verdict in delta.changed],
-        ended=[_endpoint(key) for key in delta.ended],
+        ended=[endpoint_of(key) for key in delta.ended],
         staleness=duration_to_proto(staleness),
     )
 
@@ -208,10 +229,6 @@ def peer_message_from_proto(message: pb.WatchVerdictsResponse) -> PeerMessage:
     ended = (*(key_from_proto(endpoint) for endpoint in message.ended), *unknown)
     staleness = duration_from_proto(message.staleness) if message.HasField("staleness") else None
     return PeerMessage(message.node, VerdictChanges(tuple(verdicts), ended), staleness)
-
-
-def _endpoint(key: InstanceKey) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=key.host, port=key.port)
 
 
 def list_to_proto(
@@ -252,7 +269,7 @@ def changes_to_proto(
     return pb.WatchFindingsResponse(
         revision=changes.revision,
         changed=[reported_to_proto(finding, now) for finding in changes.changed],
-        ended=[_endpoint(key) for key in changes.ended],
+        ended=[endpoint_of(key) for key in changes.ended],
         staleness=age,
         clusters=changes.clusters,
     )
@@ -264,22 +281,11 @@ _suppression_to_proto = mapping(Suppression, pb.Suppression)[0]
 _witness_to_proto = mapping(Witness, pb.Witness)[0]
 
 
-def _warning_trace_to_proto(trace: WarningTrace) -> pb.WarningTrace:
-    return pb.WarningTrace(
-        number=trace.number,
-        warning=warning_to_proto(trace.warning),
-        orchestrator_warning=trace.warning.orchestrator_name,
-        conditions=[_condition_to_proto(condition) for condition in trace.conditions],
-        holds=trace.holds,
-    )
-
-
 def explanation_to_proto(explanation: Explanation, now: datetime) -> pb.Explanation:
     return pb.Explanation(
         instance=key_to_proto(explanation.finding.instance),
         finding=reported_to_proto(explanation.finding, now),
         rules=[_rule_to_proto(rule) for rule in explanation.rules],
-        warnings=[_warning_trace_to_proto(warning) for warning in explanation.warnings],
         suppressions=[_suppression_to_proto(suppression) for suppression in explanation.suppressions],
         witnesses=[_witness_to_proto(witness) for witness in explanation.witnesses],
         subject=instance_to_proto(explanation.subject),
@@ -304,6 +310,6 @@ def _facts_to_proto(seen: InstanceFacts, downtime_remaining: timedelta | None) -
         pseudo_gtid=seen.pseudo_gtid,
         standstill=duration_to_proto(seen.standstill),
         stale_position=seen.stale_position,
-        silent_replicas=[_endpoint(key) for key in seen.silent],
+        silent_replicas=[endpoint_of(key) for key in seen.silent],
         downtime_remaining=duration_to_proto(downtime_remaining),
     )

@@ -34,7 +34,7 @@ from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.description import way_out
-from services.analysis.core.kinds import FindingKind, Notice
+from services.analysis.core.kinds import FindingKind, Notice, code_of
 from services.analysis.core.model import AnalysisLimits, Finding, InstanceMemory
 from services.analysis.core.registry import limits_with_policy
 from services.analysis.core.view import with_clusters
@@ -279,10 +279,8 @@ def _advice_as_json(advice: Notice) -> str:
 
 
 def _as_text(finding: Finding) -> str:
-    words = (
-        [finding.kind.orchestrator_code] if finding.kind is not FindingKind.NO_PROBLEM or not finding.warnings else []
-    )
-    summary = ", ".join([*words, *(warning.orchestrator_name for warning in finding.warnings)])
+    words = [code_of(finding.kind)] if finding.kind is not FindingKind.NO_PROBLEM or not finding.warnings else []
+    summary = ", ".join([*words, *map(code_of, finding.warnings)])
     marks = " [in downtime]" if finding.skippable else ""
     return f"{finding.instance} (cluster {_cluster(finding)}): {summary}{marks}\n  {finding.description}"
 

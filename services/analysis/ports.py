@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import Protocol
 
+from primacy.discovery.v1 import discovery_pb2
+
 from services.analysis.core.analyst import TopologyEvent
 from services.shared.topology.key import InstanceKey
 
@@ -14,6 +16,9 @@ class TopologySource(Protocol):
 
     def watch(self) -> AsyncGenerator[TopologyEvent, None]:
         """Yield a snapshot, then every change and keep-alive messages."""
+
+    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+        """Read the servers of a cluster now, with their variables and accounts."""
 
     async def read(self, key: InstanceKey) -> None:
         """Request a probe of an instance now; the result arrives in the stream."""

@@ -60,3 +60,6 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
         return pb.ExplainResponse(
             explanations=[convert.explanation_to_proto(explanation, now) for explanation in explanations]
         )
+
+    async def Preflight(self, request: pb.PreflightRequest, context: Any) -> pb.PreflightResponse:
+        return await self._app.preflight(request.cluster)

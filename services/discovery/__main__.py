@@ -18,11 +18,11 @@ from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import Remembered
 from services.discovery.core.naming import Naming
 from services.discovery.group_stream import follow_consensus
+from services.discovery.inspection import Inspector
 from services.discovery.metrics import make_gauges
 from services.discovery.own_host import OwnHost
 from services.discovery.peers import PeersInterceptor, learn
 from services.discovery.ports import Prober
-from services.discovery.preflight_runner import PreflightRunner
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.probe.prober import PymysqlProber
 from services.discovery.probe.worker_prober import WorkerProber
@@ -102,7 +102,7 @@ async def serve(
     server = GrpcServer(settings, DOMAIN, ERRORS, (SERVICE,), interceptors=interceptors, audit=audit)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
     reading = OperatorQueries(connection, settings.query_pool_size)
-    inspection = PreflightRunner(app, reading, settings.recovery_mysql_user, settings.recovery_replication_user)
+    inspection = Inspector(app, reading, settings.recovery_mysql_user, settings.recovery_replication_user)
     servicer = DiscoveryServicer(app, HistoryQueries(store), resolver_of_callers, inspection)
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(servicer, server.grpc)
     port = server.listen(settings.listen)

@@ -33,7 +33,7 @@ from services.discovery.core.model import (
     Status,
 )
 from services.discovery.core.naming import HostName, Naming
-from services.discovery.core.problems import InstanceFilter, problem_text
+from services.discovery.core.selection import InstanceFilter
 from services.discovery.core.topology import Topology
 from services.discovery.polling import Poller
 from services.discovery.ports import Clock, History, Prober, QueryRunner, Resolver, Store
@@ -42,7 +42,7 @@ from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
 from services.shared.runtime.watching import Watcher
-from services.shared.topology.instance import Instance, Problem, cluster_of_member
+from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -269,9 +269,7 @@ class DiscoveryApp:
         except KeyError:
             raise InstanceUnknown(str(key)) from None
 
-    def instances(
-        self, cluster: str = "", *, only_problems: bool = False, wanted: InstanceFilter | None = None
-    ) -> list[Instance]:
+    def instances(self, cluster: str = "", *, wanted: InstanceFilter | None = None) -> list[Instance]:
         """Return the instances of one cluster (id or exact alias) or of all (empty), in the order of their endpoints.
 
         Raises:
@@ -283,20 +281,7 @@ class DiscoveryApp:
         return [
             instance
             for instance in instances
-            if (instance.problems or not only_problems)
-            and (wanted is None or wanted.fits(instance, has_replicas=bool(self._topology.replicas(instance.key))))
-        ]
-
-    def problems(self, cluster: str, wanted: InstanceFilter) -> list[tuple[Instance, list[tuple[Problem, str]]]]:
-        """Return instances with descriptions of their problems, by endpoint.
-
-        Raises:
-            ClusterUnknown, AmbiguousCluster: No such cluster, or several.
-        """
-        now = self._clock.utc_now()
-        return [
-            (instance, [(problem, problem_text(instance, problem, now)) for problem in instance.problems])
-            for instance in self.instances(cluster, only_problems=True, wanted=wanted)
+            if (wanted is None or wanted.fits(instance, has_replicas=bool(self._topology.replicas(instance.key))))
         ]
 
     @property

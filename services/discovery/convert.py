@@ -12,17 +12,15 @@ from primacy.topology.v1 import topology_pb2
 from services.discovery.core.history import HistoryEvent
 from services.discovery.core.model import DirectoryEntry, PoolState, Resolved, Status
 from services.discovery.core.naming import HostName
-from services.discovery.core.preflight.model import Advice, Report, UndecidedCheck
-from services.discovery.core.problems import InstanceFilter
+from services.discovery.core.selection import InstanceFilter
 from services.shared.runtime.mapping import duration_to_proto, mapping
 from services.shared.topology.convert import (
     instance_from_proto,
     instance_to_proto,
     key_from_proto,
     key_to_proto,
-    problem_to_proto,
 )
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
@@ -74,9 +72,6 @@ filter_from_proto = mapping(InstanceFilter, pb.InstanceFilter, without=("cluster
 name_to_proto = mapping(HostName, pb.HostName, names={"canonical": "canonical_name", "problem": "error"})[0]
 resolved_to_proto = mapping(Resolved, pb.ResolveResponse, without=("endpoint",))[0]
 
-mapping(Advice, pb.Advice, names={"instance": "endpoint"})
-mapping(UndecidedCheck, pb.UndecidedCheck, names={"instance": "endpoint", "why": "reason"})
-report_to_proto = mapping(Report, pb.PreflightResponse, names={"rule_count": "check_count"})[0]
 
 mapping(
     PoolState,
@@ -91,20 +86,6 @@ def status_to_proto(status: Status) -> pb.GetDiscoveryStatusResponse:
     message = _status_to_proto(status)
     message.refused.extend(refused_to_proto(status.refused))
     return message
-
-
-def problems_to_proto(entries: Iterable[tuple[Instance, list[tuple[Problem, str]]]]) -> list[pb.InstanceProblem]:
-    """Return instances with their problems and descriptions as messages."""
-    return [
-        pb.InstanceProblem(
-            endpoint=key_to_proto(instance.key),
-            cluster_id=instance.cluster_id,
-            problem=problem_to_proto(problem),
-            text=text,
-        )
-        for instance, problems in entries
-        for problem, text in problems
-    ]
 
 
 def refused_to_proto(refused: Mapping[InstanceKey, str]) -> list[pb.RefusedEndpoint]:

@@ -16,9 +16,7 @@ from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.convert import (
     filter_from_proto,
     name_to_proto,
-    problems_to_proto,
     refused_to_proto,
-    report_to_proto,
     resolved_to_proto,
     status_to_proto,
 )
@@ -41,8 +39,8 @@ from services.discovery.encoding import (
     snapshot_in_parts,
     whole_snapshot,
 )
+from services.discovery.inspection import Inspector
 from services.discovery.ports import Resolver
-from services.discovery.preflight_runner import PreflightRunner
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.errors import DependencyUnavailable, InvalidField
 from services.shared.runtime.mapping import time_to_proto
@@ -82,9 +80,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     """`primacy.discovery.v1.DiscoveryService`."""
 
-    def __init__(
-        self, app: DiscoveryApp, past: HistoryQueries, resolver: Resolver, inspection: PreflightRunner
-    ) -> None:
+    def __init__(self, app: DiscoveryApp, past: HistoryQueries, resolver: Resolver, inspection: Inspector) -> None:
         self._app = app
         self._inspection = inspection
         self._past = past
@@ -133,7 +129,6 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         """Return one page of instances."""
         instances = self._app.instances(
             request.cluster or request.filter.cluster,
-            only_problems=request.only_problems,
             wanted=filter_from_proto(request.filter),
         )
         page, next_token = page_of(
@@ -144,14 +139,6 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def GetCluster(self, request: pb.GetClusterRequest, context: Context) -> pb.GetClusterResponse:
         """Return one cluster."""
         return pb.GetClusterResponse(cluster=cluster_to_proto(self._app.cluster(_required_cluster(request.cluster))))
-
-    async def ListProblems(self, request: pb.ListProblemsRequest, context: Context) -> pb.ListProblemsResponse:
-        """Return one page of problems."""
-        entries = self._app.problems(request.filter.cluster, filter_from_proto(request.filter))
-        page, next_token = page_of(
-            entries, lambda entry: _key_order(entry[0].key), request.page_size, request.page_token
-        )
-        return pb.ListProblemsResponse(problems=problems_to_proto(page), next_page_token=next_token)
 
     async def Resolve(self, request: pb.ResolveRequest, context: Context) -> pb.ResolveResponse:
         """Return the addresses of a host name."""
@@ -193,9 +180,9 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
             oldest_time=time_to_proto(oldest),
         )
 
-    async def Preflight(self, request: pb.PreflightRequest, context: Context) -> pb.PreflightResponse:
-        """Return the problems that would slow or break a failover."""
-        return report_to_proto(await self._inspection.inspect(_required_cluster(request.cluster)))
+    async def Inspect(self, request: pb.InspectRequest, context: Context) -> pb.InspectResponse:
+        """Return the variables and accounts of the servers of a cluster."""
+        return await self._inspection.inspect(_required_cluster(request.cluster))
 
     async def GetDiscoveryStatus(
         self, request: pb.GetDiscoveryStatusRequest, context: Context

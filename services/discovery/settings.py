@@ -123,8 +123,6 @@ class DiscoverySettings(MysqlAccess):
     # What counts as a problem.
     check_grace: Duration = timedelta(seconds=1)
     """How long after `poll` the last reading stays valid while a probe hangs."""
-    lag_limit: Duration = timedelta(seconds=10)
-    """Lag, in addition to a configured delay, above which a replica has the problem REPLICATION_LAG."""
 
     # Grey failures.
     write_probe_table: str = ""
@@ -232,7 +230,7 @@ class DiscoverySettings(MysqlAccess):
     @property
     def limits(self) -> Limits:
         """The limits that readings are compared with."""
-        return Limits(self.poll, self.check_grace, self.lag_limit, self.slow_after)
+        return Limits(self.poll, self.check_grace, self.slow_after)
 
     @property
     def seed_keys(self) -> frozenset[InstanceKey]:

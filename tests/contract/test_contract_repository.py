@@ -43,7 +43,7 @@ OWN_DATABASE = (
 )
 
 # What people are told to run; it is pure.
-ADVICE = ("services/discovery/core/preflight/",)
+ADVICE = ("services/analysis/core/checks/",)
 
 
 def tracked(*patterns: str) -> list[str]:

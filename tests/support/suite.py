@@ -29,6 +29,7 @@ from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_o
 from services.shared.registry.items import FLEET
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.values import ALL_SERVICES
+from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.forked import ForkedProcess
 from tests.support.lab import Fleet, LabInstance
@@ -211,7 +212,9 @@ class SuiteNode:
         """
         known = await self.instances()
         seen = [known.get(instance.endpoint) for instance in fleet]
-        complete = all(each is not None and each.reading.last_check_valid and not each.problems for each in seen)
+        complete = all(
+            each is not None and each.reading.last_check_valid and instance_from_proto(each).steady for each in seen
+        )
         return complete and (primary or fleet.primary).endpoint in await self.primaries()
 
     async def close(self) -> None:

@@ -16,10 +16,12 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.changelog import Changelog
+from services.analysis.core.checks.catalogue import PROBLEMS
+from services.analysis.core.checks.outages import LostCenter, lost_among
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
 from services.analysis.core.evidence import STALE, WAIT, PeerVerdicts, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
-from services.analysis.core.kinds import FindingKind, Notice, StructureWarning, severity_of
+from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import (
     AnalysisLimits,
@@ -33,11 +35,10 @@ from services.analysis.core.model import (
     Verdicts,
 )
 from services.analysis.core.notices import Reviewer, reported_notices
-from services.analysis.core.outages import LostCenter, lost_among
 from services.analysis.core.registry import EndedRecovery, RegistryView, limits_under, limits_with_policy
-from services.analysis.core.rules import judge, trace, trace_warnings, warn
+from services.analysis.core.rules import judge, trace, warn
 from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
-from services.analysis.core.view import TopologyView
+from services.analysis.core.view import ClusterContext, TopologyView
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, ObserverStanding
 from services.shared.topology.instance import Instance
@@ -282,6 +283,10 @@ class Analyst:
         views = (self._reviewer.view_of(cluster_id, self._findings, self._limits, now) for cluster_id in chosen)
         return tuple(notice for view in views for notice in reported_notices(view, self._limits))
 
+    def context_of(self, cluster_id: str, now: datetime) -> ClusterContext:
+        """Return what is known about a cluster besides its readings, without the findings of the decision table."""
+        return replace(self._reviewer.view_of(cluster_id, self._findings, self._limits, now).context, judged={})
+
     def verdict(self, key: InstanceKey, now: datetime) -> Verdict | None:
         """Return the verdict on an instance, even an unreported one; None if it is unknown or not analysed."""
         instance = self._view.instances.get(key)
@@ -318,7 +323,6 @@ class Analyst:
         return replace(
             explanation,
             rules=trace(seen),
-            warnings=trace_warnings(seen),
             suppressions=(*why_omitted(verdict), *why_skipped(verdict), *why_not_actionable(verdict)),
             seen=seen,
             downtime_remaining=subject.downtime.end_time - now if seen.downtimed and subject.downtime else None,
@@ -476,7 +480,7 @@ class Analyst:
             replicas=tuple(replica.key for replica in replicas),
             detect_time=detect_time,
             evidence_time=evidence_time,
-            severity=severity_of(kind, verdict.warnings, replaced=seen.replaced),
+            severity=min(PROBLEMS[kind].severity, Severity.WARNING if seen.replaced else Severity.CRITICAL),
             replaced=seen.replaced,
             recent_changes=recent,
             observation=self._observe(instance.key, kind, detect_time, now),

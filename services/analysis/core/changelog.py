@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.analysis.core.kinds import AnyKind, FindingKind, Notice, Severity, rating_of
+from services.analysis.core.checks.catalogue import PROBLEMS
+from services.analysis.core.kinds import AnyKind, FindingKind, Notice, Severity
 from services.analysis.core.suppressions import Verdict
 from services.shared.topology.key import InstanceKey
 
@@ -102,7 +103,7 @@ class Changelog:
             self._changes.popleft()
 
     def note_ended(self, notice: Notice, now: datetime) -> None:
-        rating, since = rating_of(notice.kind), notice.detect_time or now
+        rating, since = PROBLEMS[notice.kind], notice.detect_time or now
         if rating.severity is Severity.INFO or now - since < rating.patience:
             return
         kinds = (notice.kind, FindingKind.NO_PROBLEM)

@@ -11,11 +11,11 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
+from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.description import is_pending, place_of, remedy, severity_of
-from services.analysis.core.kinds import Claim, NoticeKind, code_of, rating_of
-from services.analysis.core.model import Finding, Reported
+from services.analysis.core.kinds import Claim, NoticeKind, code_of
+from services.analysis.core.model import Finding, Reported, endpoint_of
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
 from services.shared.topology.instance import Instance
@@ -147,7 +147,7 @@ def _proven(claim: Claim, view: ClusterView) -> str:
             return "there are no replicas"
         case Claim.REPLICATING:
             return "every replica reaches the positions of its source in time"
-        case Claim.CONSISTENT if not any(server.executed_gtid_set for server in view.in_order()):
+        case Claim.CONSISTENT if any(server.gtid_mode not in ("", "ON") for server in view.in_order()):
             return "no position went backwards; without GTIDs, transactions cannot be compared"
         case Claim.CONSISTENT:
             return "no server has a transaction that the primary lacks, and no position went backwards"
@@ -204,7 +204,7 @@ class Conditions:
             reason="no-evidence",
             evidence=_about(gap.instance, gap.text),
             remedy=gap.remedy or f"`primacy explain {gap.instance}` shows its last reading",
-            instance=_endpoint(gap.instance),
+            instance=endpoint_of(gap.instance) if gap.instance else None,
             severity=pb.SEVERITY_WARNING,
             accepted=how,
             pending=pending,
@@ -223,7 +223,7 @@ class Conditions:
 
 
 def _contradicted(finding: Reported) -> Claim | None:
-    claim = rating_of(finding.kind).contradicts
+    claim = PROBLEMS[finding.kind].contradicts
     replaced = isinstance(finding, Finding) and finding.replaced
     return Claim.REPLICATING if replaced and claim is Claim.WRITABLE else claim  # Only its replicas are affected.
 
@@ -232,7 +232,7 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
     how = "" if finding.kind in _NEVER_ACCEPTED else accepted.get(finding.instance, "")
     if isinstance(finding, Finding):
         text, advice = finding.description, remedy(finding.kind, finding.instance)
-        about_replicas = rating_of(finding.kind).contradicts is Claim.REPLICATING
+        about_replicas = PROBLEMS[finding.kind].contradicts is Claim.REPLICATING
         if about_replicas and finding.replicas and all(key in accepted for key in finding.replicas):
             how = how or accepted[finding.replicas[0]]
     else:
@@ -242,7 +242,7 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
         reason=code_of(finding.kind),
         evidence=_about(finding.instance, text),
         remedy=advice,
-        instance=_endpoint(finding.instance),
+        instance=endpoint_of(finding.instance),
         severity=f"SEVERITY_{severity_of(finding).name}",
         accepted=how,
         pending=is_pending(finding, now),
@@ -256,7 +256,3 @@ def _most_urgent(causes: Sequence[pb.Condition]) -> pb.Condition | None:
 
 def _about(key: InstanceKey | None, text: str) -> str:
     return text if key is None or str(key) in text else f"{key}: {text}"
-
-
-def _endpoint(key: InstanceKey | None) -> topology_pb2.Endpoint | None:
-    return None if key is None else topology_pb2.Endpoint(host=key.host, port=key.port)

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning, rating_of
-from services.analysis.core.model import Finding, Reported, RuleTrace, Suppression, WarningTrace, Witness
+from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning
+from services.analysis.core.model import Finding, Reported, RuleTrace, Suppression, Witness
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -208,7 +209,7 @@ _RANKS: Final = {kind: 2 * number for number, kind in enumerate(NoticeKind)}
 
 
 def severity_of(finding: Reported) -> Severity:
-    return finding.severity if isinstance(finding, Finding) else rating_of(finding.kind).severity
+    return finding.severity if isinstance(finding, Finding) else PROBLEMS[finding.kind].severity
 
 
 def place_of(finding: Reported) -> tuple[int, int, int, int, int, str, int]:
@@ -225,15 +226,15 @@ def place_of(finding: Reported) -> tuple[int, int, int, int, int, str, int]:
 
 
 def is_listed(finding: Reported, least: Severity | None) -> bool:
-    """Return whether a list shows a finding or notice; `least` None = everything except informational notices."""
+    """Return whether a list shows a finding or notice; `least` None = everything except information."""
     if least is None:
-        return isinstance(finding, Finding) or severity_of(finding) > Severity.INFO
+        return severity_of(finding) > Severity.INFO
     return severity_of(finding) >= least
 
 
 def is_pending(finding: Reported, now: datetime) -> bool:
     """Return whether a finding or notice is so recent that it may end by itself, as after a restart."""
-    return finding.detect_time is not None and now < finding.detect_time + rating_of(finding.kind).patience
+    return finding.detect_time is not None and now < finding.detect_time + PROBLEMS[finding.kind].patience
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,7 +255,6 @@ class Explanation:
     subject: Instance
     witnesses: tuple[Witness, ...] = ()
     rules: tuple[RuleTrace, ...] = ()
-    warnings: tuple[WarningTrace, ...] = ()
     suppressions: tuple[Suppression, ...] = ()
     seen: InstanceFacts | None = None
     notices: tuple[Notice, ...] = ()

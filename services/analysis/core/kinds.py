@@ -10,9 +10,9 @@ writes or time in a failure. Several notices may exist at once, and none of them
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from services.shared.topology.key import InstanceKey
@@ -74,7 +74,7 @@ class FindingKind(enum.Enum):
 
 
 class StructureWarning(enum.Enum):
-    """A weakness of a topology in which nothing has failed; the value is its name in orchestrator."""
+    """A structure warning of orchestrator, by its name there; only for its API and for `primacy analyze`."""
 
     NO_LOGGING_REPLICAS = "NoLoggingReplicasStructureWarning"
     NO_FAILOVER_SUPPORT = "NoFailoverSupportStructureWarning"
@@ -216,10 +216,10 @@ class NoticeKind(enum.Enum):
     DETACHED = "a replica has no source"
     DURABILITY_REDUCED = "commits wait for fewer replicas than before"
     SEVERAL_WRITABLE = "a replica is not read-only"
-    SEMI_SYNC_WITHOUT_SPARE = "if one more replica fails, commits wait"
     REPLICA_UNFIT = "a replica may not be promoted"
     SEEN_TWICE = "two servers have the same server UUID"
-    SLOW_TIMERS = "a replica detects the loss of its source late"
+    ADDRESS_CHANGED = "the address of a server has changed"
+    READING_INCOMPLETE = "a server rejects some queries of probes"
     PARTIAL_PARTITION = "a server does not respond to this node, and replicas receive from it"
     OBSERVERS_DISAGREE = "the nodes disagree about a server"
 
@@ -240,91 +240,6 @@ class Claim(enum.Enum):
     REPLICATING = enum.auto()
     CONSISTENT = enum.auto()
     DURABLE = enum.auto()
-
-
-@dataclass(frozen=True, slots=True)
-class Rating:
-    """The severity of a kind, and when it becomes an alarm.
-
-    Attributes:
-        patience: The time before it becomes an alarm, because a restart or a switchover may be the cause.
-    """
-
-    severity: Severity
-    patience: timedelta = timedelta()
-    contradicts: Claim | None = None
-
-    def against(self, claim: Claim) -> Rating:
-        return Rating(self.severity, self.patience, claim)
-
-
-def _seconds(severity: Severity, seconds: float) -> Rating:
-    return Rating(severity, timedelta(seconds=seconds))
-
-
-_OUTAGE: Final = _seconds(Severity.CRITICAL, 5).against(Claim.WRITABLE)
-"""A switchover blocks writes for less time. An automatic failover takes less than 1 s, or 4 s if a host disappears."""
-_RESTART: Final = _seconds(Severity.WARNING, 15)
-"""A restarted server is available again within this time."""
-_WARNING: Final = _seconds(Severity.WARNING, 5)
-_INFO: Final = Rating(Severity.INFO)
-_F: Final = FindingKind
-_N: Final = NoticeKind
-
-_RATINGS: Final[Mapping[AnyKind, Rating]] = {
-    **{kind: _RESTART.against(Claim.REPLICATING) for kind in _F if kind.name.endswith("NOT_REPLICATING")},
-    **{kind: _RESTART.against(Claim.MONITORED) for kind in _F if kind.name.startswith(("DEAD_", "UNREACHABLE_"))},
-    _N.NO_WRITABLE_PRIMARY: _OUTAGE,
-    _N.TRANSACTIONS_LOST: _seconds(Severity.CRITICAL, 2).against(Claim.CONSISTENT),
-    _N.SEVERAL_PRIMARIES: _seconds(Severity.CRITICAL, 2).against(Claim.WRITABLE),
-    _N.UNPUBLISHED_WRITER: _OUTAGE,
-    _N.PRIMARY_REWOUND: Rating(Severity.CRITICAL).against(Claim.CONSISTENT),
-    _N.SERVER_UNMONITORED: _RESTART.against(Claim.MONITORED),
-    _N.GROUP_MEMBER_NOT_ONLINE: _RESTART.against(Claim.REPLICATING),
-    _N.DURABILITY_REDUCED: _WARNING.against(Claim.DURABLE),
-    _N.SEVERAL_WRITABLE: _RESTART.against(Claim.WRITABLE),
-    _N.SERVER_DOWN: _RESTART.against(Claim.MONITORED),
-    _N.PROBER_REFUSED: _WARNING.against(Claim.MONITORED),
-    _N.GREY_FAILURE: _WARNING,
-    _N.REPLICA_BROKEN: _seconds(Severity.WARNING, 2).against(Claim.REPLICATING),
-    _N.REPLICA_NOT_RECEIVING: _RESTART.against(Claim.REPLICATING),
-    _N.REPLICA_NOT_APPLYING: _RESTART.against(Claim.REPLICATING),
-    _N.REPLICA_STRANDED: _RESTART.against(Claim.REPLICATING),
-    _N.REPLICA_LAGS: _WARNING.against(Claim.REPLICATING),
-    _N.NOT_PROTECTED: _RESTART,
-    _N.ERRANT_TRANSACTIONS: _WARNING.against(Claim.CONSISTENT),
-    _N.CAN_REJOIN: _RESTART.against(Claim.REPLICATING),
-    _N.DETACHED: _RESTART.against(Claim.REPLICATING),
-    _F.DEAD_PRIMARY: _OUTAGE,
-    _F.DEAD_PRIMARY_WITHOUT_REPLICAS: _OUTAGE,
-    _F.DEAD_PRIMARY_AND_REPLICAS: _OUTAGE,
-    _F.DEAD_PRIMARY_AND_SOME_REPLICAS: _OUTAGE,
-    _F.LOCKED_SEMI_SYNC_PRIMARY: Rating(Severity.CRITICAL).against(Claim.WRITABLE),
-    _F.READ_ONLY_PRIMARY: _OUTAGE,
-    _F.NO_PROBLEM: _INFO,
-}
-"""Other notices are informational. Other findings of the decision table are warnings, and alarms after `_RESTART`."""
-
-
-_LESS_SAFE: Final = frozenset({StructureWarning.NOT_ENOUGH_SEMI_SYNC_REPLICAS})
-"""Structure warnings that reduce redundancy now, and that no notice describes more precisely."""
-
-
-def severity_of(kind: FindingKind, warnings: Sequence[StructureWarning], *, replaced: bool) -> Severity:
-    """Return the severity of a finding of the decision table.
-
-    Args:
-        replaced: Another server was promoted in place of the instance.
-    """
-    if kind is FindingKind.NO_PROBLEM:
-        return Severity.WARNING if _LESS_SAFE.intersection(warnings) else Severity.INFO
-    severity = rating_of(kind).severity
-    return min(severity, Severity.WARNING) if replaced else severity
-
-
-def rating_of(kind: AnyKind) -> Rating:
-    """Return the severity of a kind, and when it becomes an alarm."""
-    return _RATINGS.get(kind) or (_RESTART if isinstance(kind, FindingKind) else _INFO)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,16 +11,21 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
+from primacy.topology.v1.topology_pb2 import Endpoint
 
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.shared.registry.observers import Observation
 from services.shared.registry.policy import Policy
-from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.snapshot import Cluster
+
+
+def endpoint_of(key: InstanceKey) -> Endpoint:
+    return Endpoint(host=key.host, port=key.port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +94,7 @@ class AnalysisLimits:
         ignored_hosts: Regular expressions; instances whose host name matches one of them are never reported.
     """
 
-    lag: timedelta = timedelta(seconds=10)
+    lag: timedelta = REASONABLE_LAG
     locked_semi_sync: timedelta | None = None
     enforce_exact_semi_sync_replicas: bool = False
     recover_read_only_primary: bool = False
@@ -212,16 +217,6 @@ class RuleTrace:
     conditions: tuple[ConditionTrace, ...]
     holds: bool
     decides: bool
-
-
-@dataclass(frozen=True, slots=True)
-class WarningTrace:
-    """The result of one structure warning; `number` is its position, starting at 1."""
-
-    number: int
-    warning: StructureWarning
-    conditions: tuple[ConditionTrace, ...]
-    holds: bool
 
 
 @dataclass(frozen=True, slots=True)

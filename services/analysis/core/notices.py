@@ -1,17 +1,14 @@
-"""The notices of all clusters, with their start times and changes, and the checks for weaknesses. No I/O.
+"""The notices and conditions of all clusters, with their start times and changes. No I/O.
 
 A cluster is checked when one of its servers, a registry entry, a recovery or the cluster itself has changed, while
 nodes may disagree about it, and in turn when it has new readings. The text of a notice may differ at each check, such
 as the current lag. Only its start and its end count as changes.
-
-Weaknesses are checked by an ordered table. An unknown value never causes a notice, with one exception: a replica counts
-as unfit for promotion unless it is known to be fit.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from itertools import islice
@@ -19,111 +16,21 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 
+from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.conditions import Conditions
 from services.analysis.core.evidence import PeerVerdicts
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
 from services.analysis.core.model import AnalysisLimits, Finding, Reported, Verdicts
-from services.analysis.core.outages import OUTAGES
 from services.analysis.core.progress import Progress, advance
 from services.analysis.core.registry import EndedRecovery, RegistryView
-from services.analysis.core.replica import in_downtime, is_primary
-from services.analysis.core.view import Check, ClusterContext, ClusterView, Seen, TopologyView, names_of
+from services.analysis.core.replica import in_downtime
+from services.analysis.core.view import ClusterContext, ClusterView, TopologyView
 from services.shared.registry.observers import Observer
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
-from services.shared.topology.sources import slow_heartbeat, slow_retry, unfit_because
 
-
-def _several_writable(view: ClusterView) -> Iterator[Seen]:
-    for instance in view.in_order():
-        if (
-            instance.reading.last_check_valid
-            and instance.read_only is False
-            and instance.sources
-            and not instance.co_primary
-        ):
-            description = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
-            yield Seen(instance.key, description, f"`primacy read-only {instance.key} on`")
-
-
-def _seen_twice(view: ClusterView) -> Iterator[Seen]:
-    by_uuid: defaultdict[str, list[InstanceKey]] = defaultdict(list)
-    for instance in view.in_order():
-        if instance.server_uuid:
-            by_uuid[instance.server_uuid].append(instance.key)
-    for uuid, keys in by_uuid.items():
-        for key in keys[1:]:
-            remedy = "give the copy its own server UUID: remove auto.cnf from its data directory, and restart it"
-            yield Seen(key, f"{keys[0]} has the same server UUID: {uuid}", remedy)
-
-
-def _unfit(view: ClusterView) -> Iterator[Seen]:
-    for primary in view.in_order():
-        for replica in view.replicas_of(primary.key) if is_primary(primary) else ():
-            reasons = unfit_because(replica)
-            if reasons:
-                yield Seen(
-                    replica.key, "; ".join(reasons), f"`primacy plan {primary.key}` shows what a failover would do"
-                )
-
-
-def _no_spare(view: ClusterView) -> Iterator[Seen]:
-    for instance in view.in_order():
-        state = instance.semi_sync
-        wanted, clients = state.wait_for_replica_count, state.clients
-        if not instance.reading.last_check_valid or state.source_status is not True or not wanted or clients != wanted:
-            continue
-        how_long = "" if state.timeout is None else f", up to {state.timeout.total_seconds():g} s each"
-        yield Seen(
-            instance.key,
-            f"only as many replicas acknowledge as commits wait for ({wanted}): if one fails, commits wait{how_long}",
-            "enable semi-synchronous replication on another replica",
-        )
-
-
-def _slow_timers(view: ClusterView) -> Iterator[Seen]:
-    for instance in view.in_order():
-        slow = [
-            words for channel in instance.channels for words in (slow_heartbeat(channel), slow_retry(channel)) if words
-        ]
-        if slow:
-            preflight = f"`primacy preflight {view.name}` has the statements"
-            yield Seen(
-                instance.key,
-                "; ".join(slow),
-                f"set the heartbeat period and the connection retry interval to 1 s; {preflight}",
-            )
-
-
-def _partial_partition(view: ClusterView) -> Iterator[Seen]:
-    for instance in view.in_order():
-        fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()
-        if fed:
-            description = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
-            remedy = "check the network between this node and it; `primacy explain` on other nodes shows their findings"
-            yield Seen(instance.key, description, remedy)
-
-
-def _observers_disagree(view: ClusterView) -> Iterator[Seen]:
-    for key, observers in sorted(view.context.disagreements.items()):
-        description = "; ".join(f"{observer.node} finds {observer.code}" for observer in observers)
-        remedy = "check the network between these nodes and it; until then, no node starts a recovery alone"
-        yield Seen(key, description, remedy)
-
-
-WEAKNESSES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
-    (NoticeKind.SEMI_SYNC_WITHOUT_SPARE, _no_spare),
-    (NoticeKind.SEVERAL_WRITABLE, _several_writable),
-    (NoticeKind.REPLICA_UNFIT, _unfit),
-    (NoticeKind.SEEN_TWICE, _seen_twice),
-    (NoticeKind.SLOW_TIMERS, _slow_timers),
-    (NoticeKind.PARTIAL_PARTITION, _partial_partition),
-    (NoticeKind.OBSERVERS_DISAGREE, _observers_disagree),
-)
-
-
-CHECKS = (*OUTAGES, *WEAKNESSES)
+_CHECKS: Final = tuple((kind, PROBLEMS[kind].check) for kind in NoticeKind)
 
 
 def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
@@ -140,7 +47,7 @@ def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
             cluster_alias=cluster.alias,
             downtimed=_in_operator_downtime(view.instances.get(seen.instance), context.now),
         )
-        for kind, check in CHECKS
+        for kind, check in _CHECKS
         for seen in check(view)
     )
 

@@ -145,7 +145,8 @@ def _advance_link(
 
     def reached(mark: Instance, position: BinlogPosition | None, *gtid_sets: str) -> bool:
         # Either is enough: filters leave gaps in MariaDB's GTIDs, and events without a GTID advance only the file.
-        if position and mark.binlog_position and not mark.binlog_position.follows(position):
+        recent = mark.binlog_position_time is None or _read_time(mark) - mark.binlog_position_time <= lag
+        if recent and position and mark.binlog_position and not mark.binlog_position.follows(position):
             return True
         by_gtid = mark.flavor is replica.flavor and mark.executed_gtid_set and mark.gtid_mode in ("", "ON")
         return bool(by_gtid) and not difference(mark.flavor, mark.executed_gtid_set, *gtid_sets)

@@ -5,7 +5,7 @@ primary itself, and for asynchronous replicas of a member, its death is like tha
 
 A rule with a new kind of finding needs:
 
-- the kind, its consequence and its severity in `kinds.py`, and its sentence in `description.py`;
+- the kind and its consequence in `kinds.py`, its severity in `checks/catalogue.py`, its sentence in `description.py`;
 - a value of `FindingKind` in `protos/`;
 - if a recovery exists for it, an entry in `RECOVERABLE` in `services/recovery/core/model/finding.py`.
 """
@@ -19,7 +19,7 @@ from typing import Final
 from services.analysis.core import predicates as when
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, StructureWarning
-from services.analysis.core.model import RuleTrace, WarningTrace
+from services.analysis.core.model import RuleTrace
 from services.analysis.core.predicates import Condition
 
 
@@ -249,16 +249,3 @@ def trace(instance_facts: InstanceFacts, rules: Sequence[Rule] = RULES) -> tuple
         traces.append(RuleTrace(number, rule.kind, seen, holds=holds, decides=holds and not decided))
         decided = decided or holds
     return tuple(traces)
-
-
-def trace_warnings(instance_facts: InstanceFacts) -> tuple[WarningTrace, ...]:
-    """Return the result of every structure warning, in order, with its conditions and the observed values."""
-    return tuple(
-        WarningTrace(
-            number,
-            rule.warning,
-            tuple(condition.trace(instance_facts) for condition in rule.conditions),
-            holds=rule.holds(instance_facts),
-        )
-        for number, rule in enumerate(WARNING_RULES, start=1)
-    )

@@ -10,11 +10,11 @@ from typing import Annotated, Final
 
 import typer
 from google.protobuf import json_format
-from primacy.discovery.v1 import discovery_pb2
+from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import parse_endpoint, parse_instance
-from services.ctl.client import DISCOVERY, RECOVERY, Suite
+from services.ctl.client import ANALYSIS, RECOVERY, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
@@ -112,7 +112,7 @@ async def preflight(
     Reads every server now, but changes nothing. Exit code 5 if something would break a failover, or could not be
     checked.
     """
-    request = discovery_pb2.PreflightRequest(cluster=cluster)
-    response = await session.suite.first(DISCOVERY.call(lambda stub: stub.Preflight, request))
+    request = analysis_pb2.PreflightRequest(cluster=cluster)
+    response = await session.suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
     session.show(lambda: preflight_lines(response), response)
     return Exit.WRONG if would_break(response) else Exit.OK

@@ -36,6 +36,7 @@ from services.ctl.text import (
     tree_line,
     warn,
 )
+from services.shared.topology.codes import code_for
 
 
 def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: datetime) -> list[Line]:
@@ -48,7 +49,7 @@ def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: d
 def _blocked(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
     since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
     label = f" blocked{since}: "
-    head = line(bad(entry.orchestrator_code), " ", endpoint_text(entry.instance), label, blocker_name(entry))
+    head = line(bad(code_for(entry.orchestrator_code)), " ", endpoint_text(entry.instance), label, blocker_name(entry))
     return [head, *indent(blocker_body(entry))]
 
 
@@ -82,7 +83,7 @@ def _attempt(attempt: recovery_pb2.Attempt) -> tuple[Cell, ...]:
     return (
         time_text(attempt.begin_time),
         until,
-        bad(attempt.what),
+        bad(code_for(attempt.what)),
         endpoint_text(attempt.instance) if attempt.HasField("instance") else attempt.cluster,
         attempt.by,
         warn(attempt.refusal),
@@ -104,7 +105,7 @@ def _center(center: analysis_pb2.LostDataCenter, findings: Sequence[analysis_pb2
     by_name: defaultdict[str, list[str]] = defaultdict(list)
     for finding in findings:
         if finding.lost_data_center == center.name:
-            by_name[_name(finding.orchestrator_code, finding.kind)].append(endpoint_text(finding.instance))
+            by_name[_name(finding.kind)].append(endpoint_text(finding.instance))
     rows = [(str(len(where)), bad(name), dim(_some(where))) for name, where in by_name.items()]
     return [line(bad("CRITICAL"), " ", strong(lost_center_text(center))), *indent(columns(rows))]
 
@@ -148,7 +149,7 @@ def findings_lines(
     body = lost_center_lines(lost, findings) + [
         content
         for finding in findings
-        if not (lost and finding.lost_data_center)
+        if finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM and not (lost and finding.lost_data_center)
         for content in (
             *finding_lines(finding, now),
             *indent(_blockers(finding, by_instance[endpoint_text(finding.instance)], now) or _remedy(finding)),
@@ -168,8 +169,6 @@ def _blockers(
 
 def _remedy(finding: analysis_pb2.Finding) -> list[Line]:
     """Return how to fix a finding."""
-    if finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM:
-        return []
     if finding.remedy:
         return [line("fix: ", finding.remedy)]
     return [line("to unblock: ", finding.way_out)] if finding.way_out else []
@@ -231,15 +230,12 @@ def _marks(finding: analysis_pb2.Finding) -> list[str]:
     return words
 
 
-def _name(orchestrator_code: str, kind: analysis_pb2.FindingKind.ValueType) -> str:
-    return orchestrator_code or enum_word(analysis_pb2.FindingKind, kind)
+def _name(kind: analysis_pb2.FindingKind.ValueType) -> str:
+    return enum_word(analysis_pb2.FindingKind, kind)
 
 
 def finding_name(finding: analysis_pb2.Finding) -> str:
-    """Return orchestrator's names of a finding and its structure warnings, or ours if it has none."""
-    code = _name(finding.orchestrator_code, finding.kind)
-    only_warnings = finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM and finding.orchestrator_warnings
-    return ", ".join([*([] if only_warnings else [code]), *finding.orchestrator_warnings])
+    return _name(finding.kind)
 
 
 def counts_line(counts: analysis_pb2.ReplicaCounts) -> Line:
@@ -265,7 +261,7 @@ def _change(change: analysis_pb2.FindingChange) -> Line:
         dim(time_text(change.change_time)),
         "  ",
         strong(endpoint_text(change.instance)),
-        f"  {_name(change.orchestrator_before, change.before)} -> {_name(change.orchestrator_after, change.after)}",
+        f"  {_name(change.before)} -> {_name(change.after)}",
         dim(f"  after {duration_text(change.lasted)}"),
     )
 
@@ -282,7 +278,7 @@ def explain_lines(
 
     Args:
         blocked: Blocked findings of the same instances; None = no recovery service responded.
-        full: For rules and warnings that do not apply, also show the conditions that are met.
+        full: For rules that do not apply, also show the conditions that are met.
     """
     return drawn(
         explanation_tree(explanation, _of(explanation, blocked), now, full=full) for explanation in explanations
@@ -298,7 +294,7 @@ def explanation_tree(
 ) -> TreeLine:
     """Return the verdict about one instance with its evidence and consequences; arguments as above."""
     finding = explanation.finding
-    healthy = finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM and not finding.structure_warnings
+    healthy = finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM
     findings = [*([] if healthy else [finding]), *explanation.others]
     name = bad(", ".join(map(finding_name, findings))) if findings else good("no problem")
     parts: list[TreeLine | Cell] = [finding.description] if finding.description and not healthy else []
@@ -312,8 +308,6 @@ def explanation_tree(
     if finding.observers:
         parts.append(tree_line("nodes", map(_observer, finding.observers)))
     parts.append(_rules(explanation.rules, full=full))
-    if explanation.warnings:
-        parts.append(_warnings(explanation.warnings, full=full))
     if explanation.suppressions:
         parts.append(tree_line("suppressed", map(_suppression, explanation.suppressions)))
     if not healthy and (blocked is None or blocked or not explanation.suppressions):
@@ -332,7 +326,7 @@ def _observer(observer: analysis_pb2.ObserverVerdict) -> Cell:
     """Return the view of one node."""
     standing = enum_word(analysis_pb2.ObserverVerdict.Standing, observer.standing)
     agrees = observer.standing == analysis_pb2.ObserverVerdict.STANDING_AGREES
-    code = dim(f", its finding is {observer.orchestrator_code}" if observer.orchestrator_code else "")
+    code = dim(f", its finding is {code_for(observer.orchestrator_code)}" if observer.orchestrator_code else "")
     return line(f"{observer.node}: ", good(standing) if agrees else warn(standing), code)
 
 
@@ -359,7 +353,7 @@ def _kind(rule: analysis_pb2.RuleTrace) -> str:
     return enum_word(analysis_pb2.FindingKind, rule.kind)
 
 
-def _conditions(trace: analysis_pb2.RuleTrace | analysis_pb2.WarningTrace, *, full: bool) -> Iterator[Cell]:
+def _conditions(trace: analysis_pb2.RuleTrace, *, full: bool) -> Iterator[Cell]:
     """Yield the conditions of a rule that applies; otherwise only those that are not met, unless `full` is set."""
     return (_condition(condition) for condition in trace.conditions if full or trace.holds or not condition.holds)
 
@@ -368,19 +362,6 @@ def _condition(condition: analysis_pb2.ConditionTrace) -> Cell:
     """Return a condition: `+` = met, `-` = not met."""
     mark = good("+ ") if condition.holds else dim("- ")
     return line(mark, condition.text, dim(f": {condition.seen}" if condition.seen else ""))
-
-
-def _warnings(warnings: Sequence[analysis_pb2.WarningTrace], *, full: bool) -> TreeLine:
-    """Return every structure warning in order; several may apply."""
-    holding = ", ".join(f"W{warning.number}" for warning in warnings if warning.holds)
-    verdict = warn(holding) if holding else good("none applies")
-    return tree_line(line("warnings: ", verdict), [_warning(warning, full=full) for warning in warnings])
-
-
-def _warning(warning: analysis_pb2.WarningTrace, *, full: bool) -> TreeLine:
-    name = enum_word(analysis_pb2.StructureWarning, warning.warning)
-    holds = warn("applies") if warning.holds else dim("does not apply")
-    return tree_line(line(f"W{warning.number} {name}: ", holds), _conditions(warning, full=full))
 
 
 def _gates(gates: Sequence[recovery_pb2.GateState]) -> TreeLine:

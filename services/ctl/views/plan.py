@@ -9,7 +9,6 @@ from itertools import chain
 from typing import Final
 
 from primacy.analysis.v1 import analysis_pb2
-from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -212,21 +211,21 @@ def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
 
 
 _WORDS: Final[dict[int, tuple[Callable[[str], Span], str]]] = {
-    discovery_pb2.ADVICE_SEVERITY_CRITICAL: (bad, "breaks"),
-    discovery_pb2.ADVICE_SEVERITY_WARNING: (warn, "slows"),
-    discovery_pb2.ADVICE_SEVERITY_NOTE: (dim, "note"),
+    analysis_pb2.ADVICE_SEVERITY_CRITICAL: (bad, "breaks"),
+    analysis_pb2.ADVICE_SEVERITY_WARNING: (warn, "slows"),
+    analysis_pb2.ADVICE_SEVERITY_NOTE: (dim, "note"),
 }
 
 
-def would_break(response: discovery_pb2.PreflightResponse) -> bool:
+def would_break(response: analysis_pb2.PreflightResponse) -> bool:
     """Return whether something would break a failover, or could not be checked."""
     severities = chain(
         (advice.severity for advice in response.advice), (check.severity for check in response.undecided)
     )
-    return bool(response.unread) or not response.read or discovery_pb2.ADVICE_SEVERITY_CRITICAL in severities
+    return bool(response.unread) or not response.read or analysis_pb2.ADVICE_SEVERITY_CRITICAL in severities
 
 
-def preflight_lines(response: discovery_pb2.PreflightResponse) -> list[Line]:
+def preflight_lines(response: analysis_pb2.PreflightResponse) -> list[Line]:
     """Return the problems, the failed checks, and a summary."""
     advice = [text for advice in response.advice for text in _advice(advice)]
     undecided = [text for check in response.undecided for text in _undecided(check)]
@@ -239,7 +238,7 @@ def _head(severity: int, endpoint: str, check: str, text: str) -> Line:
     return line(mood(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {text}")
 
 
-def _advice(advice: discovery_pb2.Advice) -> list[Line]:
+def _advice(advice: analysis_pb2.Advice) -> list[Line]:
     head = _head(advice.severity, endpoint_text(advice.endpoint), advice.check, advice.problem)
     remedy = [line("" if advice.remedy.startswith("then ") else "to do: ", advice.remedy)] if advice.remedy else []
     return [head, *indent([line(dim(advice.reason)), *_statements(advice.statements), *remedy], 7)]
@@ -249,18 +248,18 @@ def _statements(statements: Sequence[str]) -> list[Line]:
     return [line(good(f"{statement};")) for statement in statements]
 
 
-def _undecided(check: discovery_pb2.UndecidedCheck) -> list[Line]:
+def _undecided(check: analysis_pb2.UndecidedCheck) -> list[Line]:
     _, word = _WORDS.get(check.severity, (warn, "unknown"))
     text = f"could not be checked (worst case: {word}): {check.reason}"
     return [line(warn("?     "), " ", strong(endpoint_text(check.endpoint)), f"  {check.check}: {text}")]
 
 
-def _sum(response: discovery_pb2.PreflightResponse) -> Line:
+def _sum(response: analysis_pb2.PreflightResponse) -> Line:
     by_severity = Counter(advice.severity for advice in response.advice)
-    notes = by_severity[discovery_pb2.ADVICE_SEVERITY_NOTE]
+    notes = by_severity[analysis_pb2.ADVICE_SEVERITY_NOTE]
     counts = (
-        f"{by_severity[discovery_pb2.ADVICE_SEVERITY_CRITICAL]} that would break a failover",
-        f"{by_severity[discovery_pb2.ADVICE_SEVERITY_WARNING]} that would delay it",
+        f"{by_severity[analysis_pb2.ADVICE_SEVERITY_CRITICAL]} that would break a failover",
+        f"{by_severity[analysis_pb2.ADVICE_SEVERITY_WARNING]} that would delay it",
         f"{notes} note{'' if notes == 1 else 's'}",
     )
     looked = f"{len(response.read)} servers, {response.check_count} checks each: "

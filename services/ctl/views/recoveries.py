@@ -34,6 +34,7 @@ from services.ctl.views.plan import (
     section,
     steps_lines,
 )
+from services.shared.topology.codes import code_for
 
 _AUTOMATIC: Final = "automatic"
 """`started_by` of a recovery that no caller requested."""
@@ -132,7 +133,7 @@ def _acknowledged(recovery: pb.Recovery) -> list[Line]:
 def _facts(recovery: pb.Recovery) -> list[Line]:
     started = time_text(recovery.start_time) if recovery.HasField("start_time") else "not yet"
     why = [
-        recovery.orchestrator_code,
+        code_for(recovery.orchestrator_code),
         f"cluster {_cluster(recovery)}",
         _started_by(recovery),
         f"because {recovery.terms.reason}" if recovery.terms.reason else "",

@@ -42,7 +42,7 @@ from services.ctl.text import (
 )
 from services.ctl.views.findings import finding_name, is_alarm
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance, Problem, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -64,7 +64,7 @@ def chosen_clusters(
     Args:
         findings: All findings, the most urgent first.
         name: Only clusters whose alias, domain or primary contains this text.
-        problems: Only clusters with findings or problems.
+        problems: Only clusters with findings, or without a primary.
         within: Only clusters with these ids; None = all.
     """
     alarms = defaultdict(list)
@@ -76,7 +76,7 @@ def chosen_clusters(
         for cluster in clusters
         if (within is None or cluster.cluster_id in within) and name.lower() in _names(cluster)
     ]
-    wrong = [entry for entry in entries if entry[1] or entry[0].problem_count or not entry[0].HasField("primary")]
+    wrong = [entry for entry in entries if entry[1] or not entry[0].HasField("primary")]
     return sorted(wrong if problems else entries, key=_rank)
 
 
@@ -87,7 +87,7 @@ def _names(cluster: topology_pb2.Cluster) -> str:
 def _rank(entry: tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]) -> tuple[int, bool, int, str, str]:
     cluster, alarms = entry
     severity = max((finding.severity for finding in alarms), default=0)
-    return -severity, cluster.HasField("primary"), -cluster.problem_count, cluster.alias, cluster.cluster_id
+    return -severity, cluster.HasField("primary"), -len(alarms), cluster.alias, cluster.cluster_id
 
 
 def clusters_lines(
@@ -106,8 +106,7 @@ def _row(cluster: topology_pb2.Cluster, alarms: Sequence[analysis_pb2.Finding]) 
     primary = endpoint_text(cluster.primary) if cluster.HasField("primary") else ""
     role: Cell = f"primary {primary}" if primary else warn("no primary, or more than one")
     count = f"{cluster.instance_count} server{'' if cluster.instance_count == 1 else 's'}"
-    problems: Cell = warn(f"{cluster.problem_count} with problems") if cluster.problem_count else ""
-    return strong(cluster.alias), role, count, problems, _worst_finding(alarms)
+    return strong(cluster.alias), role, count, _worst_finding(alarms)
 
 
 def _worst_finding(alarms: Sequence[analysis_pb2.Finding]) -> Cell:
@@ -190,13 +189,11 @@ def status(instance: Instance) -> Span:
         return warn("unchecked")
     if reading.outdated:
         return bad("stale")
-    if not reading.last_check_valid or Problem.LAST_CHECK_INVALID in instance.problems:
+    if not reading.last_check_valid:
         return bad("unreachable")
-    if Problem.NOT_RECENTLY_CHECKED in instance.problems:
-        return bad("stale")
     if instance.channels_in_use and not instance.replicating:
         return bad("not-replicating")
-    if Problem.REPLICATION_LAG in instance.problems:
+    if any(channel.lags() for channel in instance.channels_in_use):
         return warn("lagging")
     return good("ok")
 
@@ -211,7 +208,7 @@ def _lag(instance: Instance) -> Span:
         return warn(UNKNOWN)
     seconds = max(known).total_seconds()
     text = f"{seconds:g}s" if seconds < 60 else span_text(max(known))
-    return warn(text) if Problem.REPLICATION_LAG in instance.problems else Span(text)
+    return warn(text) if any(channel.lags() for channel in instance.channels_in_use) else Span(text)
 
 
 def _version(instance: Instance) -> str:
@@ -284,7 +281,7 @@ def _graph_notes(instance: Instance, parent: InstanceKey | None, known: Collecti
 
 def _problem_notes(instance: Instance) -> list[Span]:
     marks = [bad(text) for channel in instance.channels for text in _channel_errors(channel)]
-    if Problem.SEEN_TWICE in instance.problems:
+    if instance.shares_uuid:
         marks.append(bad("another server has the same server UUID"))
     if instance.other_endpoints:
         marks.append(dim(f"also {', '.join(map(str, instance.other_endpoints))}"))

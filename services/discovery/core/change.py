@@ -58,7 +58,9 @@ _OWN_DERIVED: Final = (
     "promotion_rule",
     "depth",
     "co_primary",
-    "problems",
+    "shares_uuid",
+    "moved",
+    "resolves_elsewhere",
     "downtime",
     "maintenance",
     "other_cluster_ids",
@@ -100,6 +102,7 @@ def is_urgent(old: Instance | None, new: Instance) -> bool:
     """Return whether anything except positions, lag, ages and probe times has changed."""
     return (
         old is None
+        or (old.steady, old.fails_writes) != (new.steady, new.fails_writes)
         or _reading_essence(old.reading) != _reading_essence(new.reading)
         or not _are_same(old, new, _instance_essence, _semi_sync_kept, _channel_essence)
     )

@@ -1,4 +1,4 @@
-"""The clusters as clients see them: name, primary, and numbers of instances and problems. No I/O, no clock."""
+"""The clusters as clients see them: name, primary, and number of instances. No I/O, no clock."""
 
 from __future__ import annotations
 
@@ -62,16 +62,20 @@ class Clusters:
         )
 
 
-def is_healthy(cluster: Cluster, members: Iterable[Instance]) -> bool:
-    """Return whether a cluster has one writable primary, and all others replicate, without a problem or a suspicion.
+def is_healthy(cluster: Cluster, members: Sequence[Instance]) -> bool:
+    """Return whether a cluster has one writable primary, and all others replicate, steadily and without a suspicion.
 
     This excludes clusters whose commits may be waiting for semi-synchronous replicas.
     """
-    return not (cluster.problem_count or cluster.suspect_count) and all(
-        member.read_only is False and not member.channels and not member.semi_sync.lacks_replicas
-        if member.key == cluster.primary
-        else member.replicating
-        for member in members
+    return (
+        not cluster.suspect_count
+        and all(member.steady for member in members)
+        and all(
+            member.read_only is False and not member.channels and not member.semi_sync.lacks_replicas
+            if member.key == cluster.primary
+            else member.replicating
+            for member in members
+        )
     )
 
 
@@ -94,7 +98,6 @@ def cluster_of(
         primary=primary,
         former_aliases=(first,) if first != alias else (),
         instance_count=len(members),
-        problem_count=sum(1 for instance in members if instance.problems and not instance.only_outdated),
         suspect_count=sum(1 for one in members if one.suspicion is not None and one.suspicion.complete_time is None),
         epoch=published.epoch if published is not None else 0,
         group_name=next((instance.group.name for instance in members if instance.group is not None), ""),

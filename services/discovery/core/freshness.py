@@ -11,14 +11,12 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.model import Limits, ProbeFailure
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap
 from services.shared.topology.value import altered
 
 _TICK: Final = timedelta(microseconds=1)
-RECENT_POLLS: Final = 5
-"""Number of poll periods without a probe after which an instance has the problem NOT_RECENTLY_CHECKED."""
 
 
 def after_success(
@@ -78,11 +76,6 @@ def is_valid(reading: Reading, limits: Limits) -> bool:
     return reading.valid_within(limits.poll + limits.grace)
 
 
-def is_recent(reading: Reading, now: datetime, limits: Limits) -> bool:
-    """Return whether a probe ended within `RECENT_POLLS` poll periods."""
-    return reading.last_checked_time is not None and now - reading.last_checked_time <= RECENT_POLLS * limits.poll
-
-
 def _not_before(now: datetime, earlier: datetime | None) -> datetime:
     return now if earlier is None else max(now, earlier)
 
@@ -105,18 +98,6 @@ def outdated_since(
             return
         if instance.reading.last_check_valid and (seen is None or seen < now - pause(instance.key) - limits.grace):
             yield instance
-
-
-def unchecked_since(instances: Iterable[Instance], oldest: datetime) -> Iterator[InstanceKey]:
-    """Yield the instances that were last probed before a time and lack the problem NOT_RECENTLY_CHECKED.
-
-    Instances with an outdated reading have another problem for the same fact.
-    """
-    for instance in instances:
-        checked = instance.reading.last_checked_time
-        old = checked is None or (checked < oldest and not instance.reading.outdated)
-        if old and Problem.NOT_RECENTLY_CHECKED not in instance.problems:
-            yield instance.key
 
 
 def unseen_since(instances: Iterable[Instance], time: datetime) -> Iterator[InstanceKey]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import GreyState, WriteProbeState
 
@@ -119,18 +119,3 @@ def _rounded(span: timedelta) -> timedelta:
     """Return a rounded duration, so that it does not change with every probe."""
     step = timedelta(milliseconds=50)
     return round(span / step) * step
-
-
-def grey_problems(state: GreyState | None) -> list[Problem]:
-    """Return the problems that follow from a grey state, in the order of `Problem`."""
-    if state is None:
-        return []
-    blocked = state.write_state in (WriteProbeState.BLOCKED, WriteProbeState.FAILED)
-    full = state.write_state in (WriteProbeState.DISK_FULL, WriteProbeState.READ_ONLY_FILE_SYSTEM)
-    conditions = {
-        Problem.WRITE_BLOCKED: blocked,
-        Problem.DISK_FULL: full,
-        Problem.CONNECTIONS_EXHAUSTED: bool(state.saturated),
-        Problem.LATENCY_RISING: state.recent_latency is not None,
-    }
-    return [problem for problem, holds in conditions.items() if holds]

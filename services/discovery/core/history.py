@@ -11,7 +11,7 @@ from typing import Final
 from services.discovery.core.model import Delta
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.channel import ReplicationChannel
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -161,7 +161,7 @@ def _events_between(old: Instance | None, new: Instance) -> Iterator[tuple[Histo
         yield HistoryKind.VERSION_CHANGED, f"version {old.version} became {new.version}"
     if old.cluster_id and old.cluster_id != new.cluster_id:
         yield HistoryKind.CLUSTER_CHANGED, f"it was in cluster {old.cluster_id}"
-    if Problem.MOVED in new.problems and Problem.MOVED not in old.problems:
+    if new.moved and not old.moved:
         yield HistoryKind.MOVED, f"its server responds at {', '.join(map(str, new.other_endpoints))}"
     if new.reading.has_failed and not old.reading.has_failed:
         yield HistoryKind.UNREACHABLE, f"it stopped responding: {new.reading.error or 'its probe hangs'}"

@@ -74,13 +74,11 @@ class Limits:
 
     Attributes:
         grace: How long after `poll` the last reading stays valid while a probe hangs.
-        lag: A higher lag is a problem.
         slow: A longer probe counts as slow.
     """
 
     poll: timedelta = timedelta(seconds=5)
     grace: timedelta = timedelta(seconds=1)
-    lag: timedelta = timedelta(seconds=10)
     slow: timedelta = timedelta(milliseconds=500)
 
 

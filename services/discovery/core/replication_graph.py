@@ -176,13 +176,6 @@ class Graph:
         known = (self._instances.get(source) for source in sources if source != key)
         return any(source is not None and key in source.sources for source in known)
 
-    def ring(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return the members of the replication ring of an instance, by first sources only; empty = there is none."""
-        path = [key]
-        while (parent := self.parent(path[-1])) is not None and parent not in path:
-            path.append(parent)
-        return tuple(path) if parent == key else ()
-
     def tree(self, key: InstanceKey) -> Tree:
         """Return the tree of an endpoint."""
         top = self._top(key)

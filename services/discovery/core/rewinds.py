@@ -84,7 +84,7 @@ def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: dat
             if channel.source == new.key and channel.read_position and file_start.follows(channel.read_position)
         ]
     lost = difference(new.flavor, ",".join(filter(None, had)), kept)
-    return Rewind(now, lost) if lost else None
+    return Rewind(now, lost) if lost or _reopened_log(old, new) else None
 
 
 def _log_went_back(old: Instance, new: Instance) -> bool:
@@ -92,5 +92,13 @@ def _log_went_back(old: Instance, new: Instance) -> bool:
     if before is None or after is None:
         return False
     if before.file == after.file:
-        return after.position < before.position or has_restarted(old, new)
+        return after.position < before.position or _reopened_log(old, new)
     return before.follows(after)
+
+
+def _reopened_log(old: Instance, new: Instance) -> bool:
+    """Return whether a restart has created a binary log file with the name of one that the server had already."""
+    before, after = old.binlog_position, new.binlog_position
+    if before is None or after is None or old.binlog_position_time == new.binlog_position_time:
+        return False
+    return before.file == after.file and has_restarted(old, new)

@@ -1,7 +1,7 @@
 """The current topology: takes probe results and returns changes. No I/O, no clock.
 
 Values that servers report are stored unchanged. Derived values (depth, co-primaries, cluster ids, errant GTIDs,
-problems, clusters) are updated only for the instances that a result can affect: the instance and its replicas, or whole
+clusters) are updated only for the instances that a result can affect: the instance and its replicas, or whole
 trees if the instance is new, or its sources or identity have changed.
 """
 
@@ -26,7 +26,7 @@ from services.discovery.core.clusters import Clusters
 from services.discovery.core.endpoints import Endpoints
 from services.discovery.core.errant import Comparison
 from services.discovery.core.feed import Gathered
-from services.discovery.core.freshness import outdated_since, unchecked_since
+from services.discovery.core.freshness import outdated_since
 from services.discovery.core.grey_failures import LatencyTrend, after_write, grey_state, is_saturated
 from services.discovery.core.membership import Membership
 from services.discovery.core.model import (
@@ -39,12 +39,11 @@ from services.discovery.core.model import (
     Remembered,
 )
 from services.discovery.core.naming import LookupResult, Names, Naming, leads_elsewhere
-from services.discovery.core.problems import IdentityProblems, problems_of
 from services.discovery.core.replication_graph import Graph, Roles, edges
 from services.discovery.core.rewinds import may_have_rewound, rewind_of
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry
-from services.shared.topology.instance import Instance, Problem, Rewind, UnreadEndpoint
+from services.shared.topology.instance import Instance, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_positions_of, with_times_of
@@ -145,8 +144,8 @@ class Topology:
         return cluster is not None and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
-        """Return an instance without the problem of an outdated reading, if that is its only problem."""
-        if not instance.only_outdated:
+        """Return an instance as if its reading were not outdated, if it is steady."""
+        if not (instance.reading.outdated and instance.steady):
             return instance
         return instance if self._roles.depend_on(instance) else with_age(instance, outdated=False)
 
@@ -155,8 +154,8 @@ class Topology:
         return Delta({key: self.instances[key] for key in keys}, moved=frozenset(keys))
 
     def _stays_healthy(self, known: Instance, reading: Reading) -> bool:
-        """Return whether an instance had no problems before a reading, and the reading shows none: the usual case."""
-        if known.problems or known.grey or not known.reading.last_check_valid or reading.slow or reading.gaps:
+        """Return whether an instance was steady before a reading, and the reading is complete: the usual case."""
+        if not known.steady or known.grey or not known.reading.last_check_valid or reading.slow or reading.gaps:
             return False
         return not self._trends[known.key].rising
 
@@ -223,8 +222,6 @@ class Topology:
         changes.add(self._publish([key for key in over if key in self.instances], now))
         if self._next_registry_change is not None and self._next_registry_change <= now:
             changes.add(self.apply_registry(self._annotations.registry, now))
-        unchecked = unchecked_since(self.instances.values(), now - freshness.RECENT_POLLS * self._limits.poll)
-        changes.add(self._publish(list(unchecked), now))
         return changes.delta()
 
     def expire_readings(self, now: datetime, pause: Callable[[InstanceKey], timedelta]) -> Delta:
@@ -239,7 +236,7 @@ class Topology:
         old = outdated_since(read, now, self._limits, pause)
         for instance in list(islice(old, MOST_EXPIRED)):
             reading = freshness.outdated(instance.reading)
-            if instance.problems or not reading.outdated or self._roles.depend_on(instance):
+            if not instance.steady or not reading.outdated or self._roles.depend_on(instance):
                 changes.add(self._update(instance, now, reading))
                 continue
             newer = with_age(instance, outdated=True)
@@ -440,15 +437,6 @@ class Topology:
         others = (self.instances[key] for key in same - {instance.key} if key in self.instances)
         return any(other.reading.last_check_valid for other in others)
 
-    def _problems(self, instance: Instance, now: datetime) -> tuple[Problem, ...]:
-        place = IdentityProblems(
-            seen_elsewhere=self._others_valid(instance),
-            moved=self.endpoints.is_left(instance.key),
-            in_ring=len(self._graph.ring(instance.key)) > 2,
-            leads_elsewhere=instance.key in self._elsewhere,
-        )
-        return problems_of(instance, now, self._limits, place)
-
     def _publish(
         self,
         keys: Iterable[InstanceKey],
@@ -515,14 +503,13 @@ class Topology:
             rewind=self._rewinds.get(instance.key, published.rewind),
             unread_endpoints=self._unread.get(instance.key, published.unread_endpoints),
             usual_acknowledgement_count=self._usual_acknowledgements(instance, cluster_id, co_primary=co_primary),
-            problems=(),
+            shares_uuid=(reading or instance.reading).last_check_valid and self._others_valid(instance),
+            moved=self.endpoints.is_left(instance.key),
+            resolves_elsewhere=instance.key in self._elsewhere,
             **facts,
         )
         grey = grey_state(derived, self._writes.get(instance.key), self._trends.get(instance.key))
-        if grey != derived.grey:
-            derived = altered(derived, grey=grey)
-        problems = self._problems(derived, now)
-        return altered(derived, problems=problems) if problems else derived
+        return derived if grey == derived.grey else altered(derived, grey=grey)
 
     def _usual_acknowledgements(self, instance: Instance, cluster_id: str, *, co_primary: bool) -> int:
         """Return `Instance.usual_acknowledgement_count`, which a new reading of a writable primary can raise."""

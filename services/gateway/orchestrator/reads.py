@@ -170,7 +170,9 @@ def _topology(describe: Callable[[pb.Instance], str], separator: str = " ") -> H
 
 
 async def _analysis(asked: Asked) -> Any:
-    findings = await asked.client.listed(ANALYSIS, "ListFindings", "findings", cluster=asked.hint)
+    findings = await asked.client.listed(
+        ANALYSIS, "ListFindings", "findings", cluster=asked.hint, min_severity="SEVERITY_INFO"
+    )
     fleet = await asked.client.fleet(asked.hint)
     return Envelope([values.analysis(finding, fleet) for finding in findings if finding.orchestrator_code], "Analysis")
 
@@ -440,7 +442,7 @@ READS: Final[Mapping[str, Handler]] = {
     "all-instances": _selected(lambda _instance, _asked: True),
     "bulk-instances": _selected(lambda _instance, _asked: True),
     "downtimed": _selected(lambda instance, _: instance.HasField("downtime")),
-    "problems": _selected(lambda instance, _: bool(instance.problems)),
+    "problems": _selected(lambda instance, _: bool(values.problems(instance))),
     "search": _search,
     "cluster-osc-replicas": _osc,
     "topology": _topology(values.in_brackets),

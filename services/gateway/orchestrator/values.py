@@ -13,6 +13,9 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.server import GroupMemberState
+
 Values = dict[str, Any]
 
 NO_PROBLEM: Final = "NoProblem"
@@ -213,8 +216,22 @@ def _reading(instance: pb.Instance) -> Values:
         "IsRecentlyChecked": reading.last_check_valid or reading.outdated,
         "SecondsSinceLastSeen": {"Int64": max(age_s, 0), "Valid": seen},
         "LastDiscoveryLatency": reading.latency.ToNanoseconds(),
-        "Problems": [pb.Problem.Name(problem).removeprefix("PROBLEM_").lower() for problem in instance.problems],
+        "Problems": problems(instance),
     }
+
+
+def problems(instance: pb.Instance) -> list[str]:
+    """Return the problems that orchestrator lists for an instance."""
+    server = instance_from_proto(instance)
+    holds = {
+        "last_check_invalid": not server.reading.last_check_valid,
+        "not_recently_checked": server.reading.outdated,
+        "not_replicating": server.channels_in_use and not server.replicating,
+        "replication_lag": any(channel.lags() for channel in server.channels_in_use),
+        "errant_gtid": server.errant_gtid_set,
+        "group_member_not_online": server.group and server.group.state is not GroupMemberState.ONLINE,
+    }
+    return [name for name, value in holds.items() if value]
 
 
 def rule_name(rule: pb.PromotionRule.ValueType) -> str:
@@ -361,9 +378,9 @@ def facts(instance: pb.Instance) -> tuple[str, ...]:
 def _state(instance: pb.Instance) -> str:
     if not instance.reading.last_check_valid:
         return "invalid"
-    if pb.PROBLEM_NOT_REPLICATING in instance.problems:
+    if "not_replicating" in problems(instance):
         return "nonreplicating"
-    return "lag" if pb.PROBLEM_REPLICATION_LAG in instance.problems else "ok"
+    return "lag" if "replication_lag" in problems(instance) else "ok"
 
 
 def in_brackets(instance: pb.Instance) -> str:

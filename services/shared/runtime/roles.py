@@ -50,12 +50,12 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "grpc.reflection.v1.ServerReflection": {_V: "ServerReflectionInfo"},
     "grpc.reflection.v1alpha.ServerReflection": {_V: "ServerReflectionInfo"},
     "primacy.discovery.v1.DiscoveryService": {
-        _V: "GetInstance ListInstances GetCluster ListClusters ListProblems Resolve ListHistory Preflight "
+        _V: "GetInstance ListInstances GetCluster ListClusters Resolve ListHistory Inspect "
         "GetDiscoveryStatus GetTopology WatchTopology ListNames",
         _O: "Discover DiscoverMany Refresh Forget ForgetCluster ClearNames",
     },
     "primacy.analysis.v1.AnalysisService": {
-        _V: "ListFindings WatchFindings ListChanges WatchVerdicts Explain",
+        _V: "ListFindings WatchFindings ListChanges WatchVerdicts Explain Preflight",
     },
     "primacy.recovery.v1.RecoveryService": {
         _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts GetPolicy GetEpoch",

@@ -12,6 +12,9 @@ from datetime import datetime, timedelta
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import Value, altered
 
+REASONABLE_LAG = timedelta(seconds=10)
+"""The default of the setting `analysis.reasonable_replication_lag`."""
+
 
 @dataclass(frozen=True, slots=True)
 class BinlogPosition:
@@ -151,6 +154,11 @@ class ReplicationChannel(Value, frozen=True):
         """Whether it has a source: `//host` is a detached one; an empty host, `_` or port 0 means none."""
         host = self.source.host
         return host not in ("", "_") and not host.startswith("//") and self.source.port != 0
+
+    def lags(self, limit: timedelta = REASONABLE_LAG) -> bool:
+        """Return whether its lag is known to exceed a limit and its delay; an operator's lag query takes precedence."""
+        lag = self.lag if self.query_lag is None else self.query_lag
+        return lag is not None and lag > limit + self.sql_delay
 
     @property
     def replicating(self) -> bool:

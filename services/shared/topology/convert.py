@@ -10,7 +10,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.runtime.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
 from services.shared.topology.channel import BinlogPosition
-from services.shared.topology.instance import Instance, Problem, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.server import Flavor
@@ -29,7 +29,6 @@ def key_from_proto(endpoint: pb.Endpoint) -> InstanceKey:
 
 convert_with(InstanceKey, key_to_proto, key_from_proto)
 
-problem_to_proto, problem_from_proto = enum_mapping(Problem, pb.Problem.DESCRIPTOR)
 flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)
 rule_to_proto, rule_from_proto = enum_mapping(PromotionRule, pb.PromotionRule.DESCRIPTOR, PromotionRule.NEUTRAL)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)

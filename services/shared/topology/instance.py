@@ -16,7 +16,16 @@ from msgspec import field
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, Suspicion
-from services.shared.topology.server import Flavor, GreyState, GroupState, MariadbGtidState, SemiSync, ServerSettings
+from services.shared.topology.server import (
+    FAILED_WRITES,
+    Flavor,
+    GreyState,
+    GroupMemberState,
+    GroupState,
+    MariadbGtidState,
+    SemiSync,
+    ServerSettings,
+)
 from services.shared.topology.value import Value
 
 
@@ -63,29 +72,6 @@ class Tag:
 
     name: str
     value: str = ""
-
-
-class Problem(enum.Enum):
-    """A problem of one instance, for overviews."""
-
-    LAST_CHECK_INVALID = "last_check_invalid"
-    NOT_RECENTLY_CHECKED = "not_recently_checked"
-    NOT_REPLICATING = "not_replicating"
-    REPLICATION_LAG = "replication_lag"
-    ERRANT_GTID = "errant_gtid"
-    SEEN_TWICE = "seen_twice"
-    REPLICATION_RING = "replication_ring"
-    GROUP_MEMBER_NOT_ONLINE = "group_member_not_online"
-    ERRANT_GTID_UNKNOWN = "errant_gtid_unknown"
-    NAME_RESOLVES_ELSEWHERE = "name_resolves_elsewhere"
-    MOVED = "moved"
-    WRITE_BLOCKED = "write_blocked"
-    DISK_FULL = "disk_full"
-    CONNECTIONS_EXHAUSTED = "connections_exhausted"
-    LATENCY_RISING = "latency_rising"
-    READING_INCOMPLETE = "reading_incomplete"
-    IN_MAINTENANCE = "in_maintenance"
-    SLOW = "slow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +145,6 @@ class Instance(Value, frozen=True):
     co_primary: bool = False
     uptime: timedelta | None = None
     reading: Reading = field(default_factory=Reading)
-    problems: tuple[Problem, ...] = ()
     downtime: Downtime | None = None
     group: GroupState | None = None
     mariadb_gtid_state: MariadbGtidState | None = None
@@ -187,6 +172,9 @@ class Instance(Value, frozen=True):
     rewind: Rewind | None = None
     usual_acknowledgement_count: int = 0
     unread_endpoints: tuple[UnreadEndpoint, ...] = ()
+    shares_uuid: bool = False
+    moved: bool = False
+    resolves_elsewhere: bool = False
 
     @property
     def version_numbers(self) -> tuple[int, ...]:
@@ -195,9 +183,30 @@ class Instance(Value, frozen=True):
         return tuple(map(int, parts)) if all(part.isdecimal() and len(part) < 10 for part in parts) else ()
 
     @property
-    def only_outdated(self) -> bool:
-        """Whether its only problem is that it was not read in time, which says nothing about the server."""
-        return self.reading.outdated and self.problems == (Problem.LAST_CHECK_INVALID,)
+    def steady(self) -> bool:
+        """Whether its last reading, of any age, is complete and shows nothing that is about to change.
+
+        This selects the cheap way to apply and send the next reading. It is no verdict on health.
+        """
+        reading = self.reading
+        return not (
+            reading.has_failed
+            or reading.slow
+            or reading.gaps
+            or self.errant_gtid_set
+            or self.errant_gtid_unknown_reason
+            or self.shares_uuid
+            or self.moved
+            or self.resolves_elsewhere
+            or self.maintenance
+            or (self.channels_in_use and not self.replicating)
+            or (self.group and self.group.state is not GroupMemberState.ONLINE)
+        )
+
+    @property
+    def fails_writes(self) -> bool:
+        """Whether its last write probe failed for another reason than `read_only`."""
+        return self.grey is not None and self.grey.write_state in FAILED_WRITES
 
     @property
     def sources(self) -> tuple[InstanceKey, ...]:

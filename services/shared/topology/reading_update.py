@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import MariadbGtidState
@@ -68,7 +68,7 @@ class ReadingUpdate(Value, frozen=True):
 def with_age(instance: Instance, *, outdated: bool) -> Instance:
     """Return an otherwise healthy instance whose reading has only become outdated, or is recent again."""
     reading = altered(instance.reading, last_check_valid=not outdated, outdated=outdated)
-    return altered(instance, reading=reading, problems=(Problem.LAST_CHECK_INVALID,) if outdated else ())
+    return altered(instance, reading=reading)
 
 
 def renewed(instance: Instance, update: ReadingUpdate) -> Instance:

@@ -173,6 +173,11 @@ class WriteProbeState(enum.Enum):
     FAILED = "failed"
 
 
+FAILED_WRITES = frozenset(
+    {WriteProbeState.BLOCKED, WriteProbeState.DISK_FULL, WriteProbeState.READ_ONLY_FILE_SYSTEM, WriteProbeState.FAILED}
+)
+
+
 @dataclass(frozen=True, slots=True)
 class GreyState:
     """How well a responding instance does its work. The fields are those of `topology.proto`."""

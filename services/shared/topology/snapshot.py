@@ -21,7 +21,6 @@ class Cluster:
     alias: str
     primary: InstanceKey | None = None
     instance_count: int = 0
-    problem_count: int = 0
     epoch: int = 0
     domain: str = ""
     former_aliases: tuple[str, ...] = ()

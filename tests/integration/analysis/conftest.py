@@ -96,7 +96,7 @@ class FakeDiscovery(discovery_pb2_grpc.DiscoveryServiceServicer):
         raise NotImplementedError
 
     Discover = DiscoverMany = Refresh = Forget = ForgetCluster = GetInstance = ListInstances = _absent
-    GetCluster = ListClusters = ListProblems = Resolve = ListHistory = Preflight = _absent
+    GetCluster = ListClusters = Resolve = ListHistory = Inspect = _absent
     GetDiscoveryStatus = GetTopology = ListNames = ClearNames = _absent
 
 

@@ -37,13 +37,13 @@ def test_modules_in_the_working_directory_are_not_imported(tmp_path: Path) -> No
 
 async def test_flags_reach_the_rules() -> None:
     file = str(SNAPSHOTS / "suppressed-by-downtime.json")
-    assert "DeadMaster" not in (await primacy("analyze", "--snapshot", file)).out
-    assert "DeadMaster" in (await primacy("analyze", "--snapshot", file, "--downtimed")).out
+    assert "dead-primary" not in (await primacy("analyze", "--snapshot", file)).out
+    assert "dead-primary" in (await primacy("analyze", "--snapshot", file, "--downtimed")).out
 
 
 async def test_standard_input_is_a_file_too() -> None:
     done = await primacy("analyze", "--snapshot", "-", given=(SNAPSHOTS / "DeadMaster.json").read_text())
-    assert (done.code, done.out.splitlines()[0]) == (0, "db0:3306 (cluster orders): DeadMaster")
+    assert (done.code, done.out.splitlines()[0]) == (0, "db0:3306 (cluster orders): dead-primary")
 
 
 @pytest.mark.parametrize("content", ['{\n "instances": [{\n  "endpoint": 7}]}', "{", ""])

@@ -129,9 +129,12 @@ async def test_a_primary_only_we_cannot_reach_is_explained(analysis: Analysis, d
 async def test_a_structure_warning_is_listed_without_a_finding(analysis: Analysis, discovery: FakeDiscovery) -> None:
     discovery.snapshot = a_topology(a_primary(), a_replica(1), replace(a_replica(2), version="8.0.40"))
     await until_serving(analysis)
-    await until_listed(analysis, "NoProblem")
-    (finding,) = (await analysis.stub.ListFindings(pb.ListFindingsRequest())).findings
-    assert list(finding.structure_warnings) == [pb.STRUCTURE_WARNING_MULTIPLE_MAJOR_VERSIONS_LOGGING_REPLICAS]
+
+    async def informational() -> list[pb.Finding]:
+        response = await analysis.stub.ListFindings(pb.ListFindingsRequest(min_severity=pb.SEVERITY_INFO))
+        return list(response.findings)
+
+    (finding,) = await eventually(informational, within=10)
     assert list(finding.orchestrator_warnings) == ["MultipleMajorVersionsLoggingReplicasStructureWarning"]
     assert not finding.actionable
 
@@ -196,7 +199,6 @@ async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
     assert [rule.kind for rule in explanation.rules if rule.decides] == [pb.FINDING_KIND_DEAD_PRIMARY]
     (suppression,) = explanation.suppressions
     assert (suppression.name, suppression.remedy) == ("maintenance", "wait until the maintenance ends, or end it")
-    assert len(explanation.warnings) == 10
 
 
 @pytest.mark.parametrize(

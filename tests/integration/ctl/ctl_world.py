@@ -119,9 +119,6 @@ def _discovery(node: FakeNode, server: GrpcServer) -> None:
         async def Resolve(self, request: Any, _: Any) -> discovery_pb2.ResolveResponse:
             return node.answer("Resolve", request)  # type: ignore[no-any-return]
 
-        async def Preflight(self, request: Any, _: Any) -> discovery_pb2.PreflightResponse:
-            return node.answer("Preflight", request)  # type: ignore[no-any-return]
-
         async def WatchTopology(self, request: Any, _: Any) -> AsyncIterator[discovery_pb2.WatchTopologyResponse]:
             async for message in node.stream("WatchTopology", request):
                 yield message
@@ -131,6 +128,9 @@ def _discovery(node: FakeNode, server: GrpcServer) -> None:
 
 def _analysis(node: FakeNode, server: GrpcServer) -> None:
     class Servicer(analysis_pb2_grpc.AnalysisServiceServicer):
+        async def Preflight(self, request: Any, _: Any) -> analysis_pb2.PreflightResponse:
+            return node.answer("Preflight", request)  # type: ignore[no-any-return]
+
         async def ListFindings(self, request: Any, _: Any) -> analysis_pb2.ListFindingsResponse:
             return node.answer(f"ListFindings{request.page_token}", request)  # type: ignore[no-any-return]
 

@@ -115,13 +115,13 @@ async def test_topology_draws_the_tree_speaks_json_and_configures_haproxy() -> N
 
 
 async def test_preflight_tells_by_its_code_whether_a_failover_would_break() -> None:
-    def answer(severity: discovery_pb2.AdviceSeverity.ValueType) -> discovery_pb2.PreflightResponse:
-        advice = discovery_pb2.Advice(severity=severity, endpoint=P, check="log_bin", problem="log_bin = OFF")
-        return discovery_pb2.PreflightResponse(advice=[advice], read=[P, R], check_count=40)
+    def answer(severity: analysis_pb2.AdviceSeverity.ValueType) -> analysis_pb2.PreflightResponse:
+        advice = analysis_pb2.Advice(severity=severity, endpoint=P, check="log_bin", problem="log_bin = OFF")
+        return analysis_pb2.PreflightResponse(advice=[advice], read=[P, R], check_count=40)
 
-    async with one_node(Preflight=answer(discovery_pb2.ADVICE_SEVERITY_CRITICAL)) as node:
+    async with one_node(Preflight=answer(analysis_pb2.ADVICE_SEVERITY_CRITICAL)) as node:
         broken = await ask(node, "preflight", "orders")
-        node.answers["Preflight"] = answer(discovery_pb2.ADVICE_SEVERITY_WARNING)
+        node.answers["Preflight"] = answer(analysis_pb2.ADVICE_SEVERITY_WARNING)
         slow = await ask(node, "preflight", "orders", "--output", "json")
 
     assert (broken.code, slow.code) == (5, 0)
@@ -540,7 +540,7 @@ async def test_blockers_come_from_the_leader_although_members_have_addresses_of_
             node.answers["GetStatus"] = status
         done = await primacy("blockers", "--nodes", f"{follower.node},{leader.node}")
 
-    assert "DeadMaster p:3306 blocked" in done.out
+    assert "dead-primary p:3306 blocked" in done.out
 
 
 async def interrupted(fake: FakeNode, *arguments: str, when: Callable[[], bool]) -> Done:

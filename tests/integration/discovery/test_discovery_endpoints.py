@@ -7,7 +7,6 @@ import shutil
 
 import pytest
 
-from services.shared.topology.instance import Problem
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.integration.discovery.conftest import StartDiscovery
@@ -38,7 +37,7 @@ async def test_servers_are_told_apart_whatever_endpoints_and_uuids_they_have(
             assert topology.instances[key(primary)].other_endpoints == (further,)
             assert {each.key for each in topology.direct_replicas(key(primary))} == {key(each) for each in replicas}
             assert topology.instances[key(replicas[1])].channels[0].configured_source == further
-        twins = {each.key for each in topology.instances.values() if Problem.SEEN_TWICE in each.problems}
+        twins = {each.key for each in topology.instances.values() if each.shares_uuid}
         assert twins == {key(p), key(copy)}
         return topology
 

@@ -6,7 +6,6 @@ from contextlib import closing
 import pytest
 
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Problem
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Discovery, Watch
@@ -45,7 +44,7 @@ async def test_killed_primary_is_seen_at_once_by_all_and_so_is_its_return(
         )
         assert watch[r3.endpoint].replicating
         assert watch[r1.endpoint].reading.last_check_valid
-        assert watch[p.endpoint].problems == (Problem.LAST_CHECK_INVALID,)
+        assert not watch[p.endpoint].reading.last_check_valid
         assert watch[p.endpoint].server_uuid  # What was known stays known.
         await p.start()
         await eventually(lambda: watch[p.endpoint].reading.last_check_valid, within=10)

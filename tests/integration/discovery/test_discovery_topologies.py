@@ -11,7 +11,6 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.shared.topology.convert import instance_from_proto, key_from_proto
-from services.shared.topology.instance import Problem
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
@@ -73,7 +72,7 @@ async def test_whole_tree_is_found_from_a_leaf(lab: Lab, start_discovery: StartD
     assert len(topology.instances) == 4
     assert {name: one.depth for name, one in found.items()} == {"p": 0, "r1": 1, "r2": 1, "r3": 2}
     assert all(one.flavor is flavor and one.version and one.server_uuid for one in found.values())
-    assert all(one.reading.last_check_valid and one.problems == () for one in found.values())
+    assert all(one.reading.last_check_valid and one.steady for one in found.values())
     assert (found["p"].read_only, found["r1"].read_only) == (False, True)
     assert found["p"].executed_gtid_set
     assert all(found[name].replicating and found[name].channels[0].gtid_positioning for name in ("r1", "r2", "r3"))
@@ -115,8 +114,6 @@ async def test_lists_are_paged_and_requests_checked(lab: Lab, start_discovery: S
     assert {cluster.alias for cluster in clusters} == {fleet["p"].endpoint, fleet["q"].endpoint}
     of_q = await stub.GetTopology(pb.GetTopologyRequest(cluster=fleet["q"].endpoint))
     assert len(of_q.snapshot.instances) == len(of_q.snapshot.clusters) == 1
-    problems = await stub.ListInstances(pb.ListInstancesRequest(only_problems=True))
-    assert not problems.instances
     got = await stub.GetInstance(pb.GetInstanceRequest(endpoint=endpoint(fleet["q"].endpoint)))
     assert got.instance.depth == 0
 
@@ -271,6 +268,6 @@ async def test_errant_transaction_is_found(lab: Lab, start_discovery: StartDisco
 
         def found() -> bool:
             replica = watch[fleet["r1"].endpoint]
-            return replica.errant_gtid_set == errant and Problem.ERRANT_GTID in replica.problems
+            return replica.errant_gtid_set == errant
 
         await eventually(found, within=10)

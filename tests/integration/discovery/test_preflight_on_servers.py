@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import pytest
-from primacy.discovery.v1 import discovery_pb2 as pb
+from primacy.analysis.v1 import analysis_pb2 as pb
+from primacy.discovery.v1 import discovery_pb2
 
+from services.analysis.convert import inspection_from_proto
+from services.analysis.core.checks.preflight import report
+from services.analysis.core.view import ClusterContext
 from services.ctl.views.plan import would_break
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Discovery
@@ -85,37 +90,38 @@ BROKEN = {
 }
 NAMED = {
     "p": {
-        "sync_binlog",
-        "flush_log_at_commit",
-        "binlog_format",
-        "semi_sync_wait_point",
-        "recovery_grants",
+        "sync-binlog",
+        "flush-log-at-commit",
+        "binlog-format",
+        "semi-sync-wait-point",
+        "recovery-grants",
     },
     "r1": {
-        "heartbeat_period",
-        "connect_retry",
-        "net_timeout",
-        "parallel_workers",
-        "event_scheduler",
-        "max_connections",
-        "read_only",
-        "recovery_grants",
+        "heartbeat-period",
+        "connect-retry",
+        "net-timeout",
+        "parallel-workers",
+        "event-scheduler",
+        "max-connections",
+        "several-writable",
+        "recovery-grants",
     },
-    "r2": {"gtid_positioning", "replication_running"},
+    "r2": {"gtid-positioning", "replica-not-receiving"},
 }
 NAMED_TOO = {
     Flavor.MYSQL: {
-        "p": {"semi_sync_replica_count", "binlog_expiry"},
-        "r1": {"connect_retry_count"},
-        "r2": {"read_only", "preserve_commit_order", "semi_sync_plugins"},
+        "p": {"semi-sync-replica-count", "binlog-expiry"},
+        "r1": {"connect-retry-count"},
+        "r2": {"super-read-only", "preserve-commit-order", "semi-sync-plugins"},
     },
-    Flavor.MARIADB: {"p": {"semi_sync_timeout", "gtid_strict_mode", "binlog_without_expiry"}, "r1": set(), "r2": set()},
+    Flavor.MARIADB: {"p": {"semi-sync-timeout", "gtid-strict-mode", "binlog-without-expiry"}, "r1": set(), "r2": set()},
 }
 
 
 async def preflight(discovery: Discovery) -> pb.PreflightResponse:
     cluster = next(iter((await discovery.topology()).clusters))
-    return await discovery.stub.Preflight(pb.PreflightRequest(cluster=cluster), timeout=20)
+    inspection = await discovery.stub.Inspect(discovery_pb2.InspectRequest(cluster=cluster), timeout=20)
+    return report(*inspection_from_proto(inspection, ClusterContext(utc_now())))
 
 
 def checks(fleet: Fleet, name: str, found: Iterable[pb.Advice]) -> set[str]:
@@ -141,7 +147,7 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
 
     # MariaDB takes the one from its option file only, and shows the password of no channel.
     beyond_statements = (
-        {"read_only_at_start", "rejoin_account", "unfenced_accounts"} if flavor is Flavor.MARIADB else set()
+        {"read-only-at-start", "rejoin-account", "unfenced-accounts"} if flavor is Flavor.MARIADB else set()
     )
 
     async def clean() -> bool:
@@ -160,7 +166,7 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
     async def all_named() -> pb.PreflightResponse:
         found = await preflight(discovery)
         if ":shop:" in await executed_gtids(fleet["p"]):
-            assert "gtid_tag_grant" in checks(fleet, "p", found.advice)
+            assert "gtid-tag-grant" in checks(fleet, "p", found.advice)
         for name, expected in NAMED.items():
             assert checks(fleet, name, found.advice) >= expected | NAMED_TOO[flavor][name], name
         return found

@@ -32,7 +32,7 @@ async def is_ready(node: SuiteNode, fleet: Fleet) -> bool:
     """Return whether a node has read the fleet, and its primary is in the directory."""
     known = await node.instances()
     seen = [known.get(instance.endpoint) for instance in fleet]
-    read = all(each is not None and each.reading.last_check_valid and not each.problems for each in seen)
+    read = all(each is not None and each.reading.last_check_valid and each.steady for each in seen)
     return read and fleet.primary.endpoint in await node.primaries()
 
 

@@ -10,13 +10,13 @@ from datetime import timedelta
 import pytest
 
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.preflight.rule import queries
 from services.discovery.probe.session import Session
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.inspection import queries
 from services.shared.mysql.results import Columns
 from services.shared.runtime.clock import SteadyClock, utc_now
 from services.shared.topology.instance import Instance

@@ -19,6 +19,7 @@ from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.ctl.nodes import Service
+from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.outcome import ended_recovery, name_of, recovery_of, writable
@@ -49,7 +50,7 @@ async def knows(suite: Suite, fleet: Fleet, *primaries: LabInstance) -> None:
             assert {each.endpoint for each in primaries} <= set(named), node.name
             for each in (one for one in fleet if one.running):
                 assert known[each.endpoint].reading.last_check_valid, (node.name, each)
-                assert not known[each.endpoint].problems, (node.name, each, known[each.endpoint].problems)
+                assert instance_from_proto(known[each.endpoint]).steady, (node.name, each, known[each.endpoint])
         return True
 
     await eventually(all_do, within=60, retry_on=(grpc.aio.AioRpcError, AssertionError, KeyError), message=suite.logs)

@@ -15,6 +15,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import Service
+from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.suite import Suite, SuiteNode
@@ -76,10 +77,10 @@ async def writes_are_probed(node: SuiteNode, fleet: Fleet, suite: Suite) -> None
     with p.connect(account=p.credentials.root) as blocker, blocker.cursor() as cursor:
         cursor.execute("LOCK TABLES app.probe READ")
         await eventually(lambda: write_state(node, p, BLOCKED), within=20, **patient)
-        assert topology_pb2.PROBLEM_WRITE_BLOCKED in (await seen(node, p)).problems
+        assert instance_from_proto(await seen(node, p)).fails_writes
         cursor.execute("UNLOCK TABLES")
     await eventually(lambda: write_state(node, p, OK), within=20, **patient)
-    assert topology_pb2.PROBLEM_WRITE_BLOCKED not in (await seen(node, p)).problems
+    assert not instance_from_proto(await seen(node, p)).fails_writes
 
 
 async def what_is_agreed_on_shows_and_ends(node: SuiteNode, fleet: Fleet, suite: Suite) -> None:

@@ -53,9 +53,9 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
     async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
         await suite.settled(fleet)
         node = suite.node(1)
-        request = discovery_pb2.PreflightRequest(cluster=await cluster_of(node, p))
-        report = await node.discovery.Preflight(request, timeout=20)
-        (problem,) = (advice.problem for advice in report.advice if advice.check == "unfenced_accounts")
+        request = analysis_pb2.PreflightRequest(cluster=await cluster_of(node, p))
+        report = await node.analysis.Preflight(request, timeout=20)
+        (problem,) = (advice.problem for advice in report.advice if advice.check == "unfenced-accounts")
         assert problem == "read_only does not apply to root@%"
 
         p.kill()

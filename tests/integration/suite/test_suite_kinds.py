@@ -20,6 +20,7 @@ from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
+from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.replication import has_unapplied, is_replicating, replicate
@@ -138,7 +139,10 @@ async def intermediate_is_dead(suite: Suite, fleet: Fleet) -> None:
         assert await follows(replica, x)
         await eventually(partial(has, replica, 1, 2, 3), within=20)
     await i.start()
-    await seen(suite, lambda known: known[i.endpoint].reading.last_check_valid and not known[i.endpoint].problems)
+    await seen(
+        suite,
+        lambda known: known[i.endpoint].reading.last_check_valid and instance_from_proto(known[i.endpoint]).steady,
+    )
 
 
 async def primary_is_read_only(suite: Suite, fleet: Fleet) -> None:
@@ -203,7 +207,7 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
     await replicate(p, x)
     await seen(suite, lambda known: known[p.endpoint].co_primary and known[x.endpoint].co_primary)
     await eventually(partial(is_replicating, p), within=20)
-    await seen(suite, lambda known: not known[p.endpoint].problems)
+    await seen(suite, lambda known: instance_from_proto(known[p.endpoint]).steady)
     target = registry_pb2.Target(instance=topology_pb2.Endpoint(host=x.host, port=x.port))
     request = registry_pb2.BeginDowntimeRequest(request_id=str(uuid.uuid4()), owner="me", reason="test", target=target)
     request.duration.FromSeconds(3600)

@@ -7,10 +7,11 @@ from pathlib import Path
 import grpc
 import pymysql
 import pytest
-from primacy.discovery.v1 import discovery_pb2
+from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
+from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.replication import is_replicating, replicate
@@ -56,10 +57,10 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
         await suite.settled(fleet, primary=r1)
         node = suite.node(1)
         cluster = await cluster_of(node, r1)
-        checked = await node.discovery.Preflight(discovery_pb2.PreflightRequest(cluster=cluster), timeout=20)
+        checked = await node.analysis.Preflight(analysis_pb2.PreflightRequest(cluster=cluster), timeout=20)
         advice = {each.check: list(each.statements) for each in checked.advice if name_of(each.endpoint) == r1.endpoint}
-        assert "read_only" not in advice, "it would stop all writes"
-        assert advice["left_over_channel"] == ["STOP REPLICA FOR CHANNEL ''", "RESET REPLICA ALL FOR CHANNEL ''"]
+        assert "several-writable" not in advice, "it would stop all writes"
+        assert advice["left-over-channel"] == ["STOP REPLICA FOR CHANNEL ''", "RESET REPLICA ALL FOR CHANNEL ''"]
 
         request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, target=endpoint(r2))
         await node.recovery.StartSwitchover(request, timeout=20)
@@ -72,7 +73,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
 
         async def seen() -> bool:
             known = (await node.instances())[r2.endpoint]
-            return known.channels_left_over and not known.problems
+            return known.channels_left_over and instance_from_proto(known).steady
 
         await eventually(seen, within=10)
         r2.kill()

@@ -9,6 +9,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 import pytest
+from primacy.discovery.v1 import discovery_pb2
 
 from services.analysis.app import AnalysisApp
 from services.analysis.core.analyst import TopologyEvent
@@ -54,6 +55,9 @@ class FakeSource:
         self.read_keys.append(key)
         if len(self.read_keys) % 2:
             raise DependencyUnavailable("discovery", "cut by the test")
+
+    async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
+        raise DependencyUnavailable("discovery", "it has no servers")
 
     async def watch(self) -> AsyncGenerator[TopologyEvent, None]:
         """Yield what the test says."""

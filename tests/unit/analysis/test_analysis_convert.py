@@ -20,7 +20,6 @@ from services.analysis.core.kinds import (
     NoticeKind,
     RecoveryClass,
     Severity,
-    StructureWarning,
 )
 from services.analysis.core.model import (
     AnalysisLimits,
@@ -113,7 +112,6 @@ def test_every_kind_is_described_with_the_instance(kind: FindingKind) -> None:
 
 def test_every_enum_has_a_message_value_for_each_member_and_no_other() -> None:
     for kind, message, prefix in (
-        (StructureWarning, pb.StructureWarning, "STRUCTURE_WARNING"),
         (InstanceType, pb.InstanceType, "INSTANCE_TYPE"),
         (Emergency, pb.Emergency, "EMERGENCY"),
         (RecoveryClass, pb.RecoveryClass, "RECOVERY_CLASS"),

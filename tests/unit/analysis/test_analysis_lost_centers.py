@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.analysis.core.outages import LostCenter, lost_among
+from services.analysis.core.checks.outages import LostCenter, lost_among
 from services.analysis.core.view import TopologyView
 from tests.support.recovery.large_fleet import PER_CLUSTER, LargeFleet
 

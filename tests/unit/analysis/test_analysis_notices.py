@@ -9,23 +9,27 @@ from typing import Any
 
 import pytest
 
-from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, rating_of
-from services.analysis.core.notices import CHECKS, Notices, check_cluster
+from services.analysis.core.checks.catalogue import CATALOGUE, PROBLEMS
+from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity
+from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.registry.observers import Observer, ObserverStanding
-from services.shared.topology.channel import ApplierWorker, ChannelSettings, ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance, Problem, PromotionRule, ReportedReplica, Rewind, UnreadEndpoint
+from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState
+from services.shared.topology.codes import code_for
+from services.shared.topology.instance import Instance, PromotionRule, ReportedReplica, Rewind, UnreadEndpoint
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import FailureKind, Reading
+from services.shared.topology.reading import FailureKind, Reading, ReadingGap
 from services.shared.topology.server import (
     Flavor,
+    GreyState,
     GroupMember,
     GroupMemberRole,
     GroupMemberState,
     GroupState,
     MariadbGtidState,
     SemiSync,
+    WriteProbeState,
 )
 from tests.unit.analysis.builders import (
     CLUSTER,
@@ -184,28 +188,23 @@ CASES = [
         (P, replace(R1, log_bin=False)), {A.NOT_PROTECTED: ["db0"], A.REPLICA_UNFIT: ["db1"]}, id="none-is-fit"
     ),
     pytest.param((P,), {}, id="one-server-alone"),
-    pytest.param((waits(), R1, R2), {A.SEMI_SYNC_WITHOUT_SPARE: ["db0"]}, id="no-spare"),
     pytest.param((waits(clients=2), R1, R2), {}, id="a-spare"),
     pytest.param((waits(source_status=None), R1, R2), {}, id="semi-sync-not-known"),
     pytest.param((waits(wait_for_replica_count=0, clients=0), R1, R2), {}, id="waits-for-nobody"),
+    pytest.param((replace(P, moved=True), R1), {A.ADDRESS_CHANGED: ["db0"]}, id="moved"),
     pytest.param(
-        (P, with_channel(R1, heartbeat_period=timedelta(seconds=30)), R2), {A.SLOW_TIMERS: ["db1"]}, id="slow-heartbeat"
-    ),
-    pytest.param((P, with_channel(R1, heartbeat_period=timedelta()), R2), {A.SLOW_TIMERS: ["db1"]}, id="no-heartbeat"),
-    pytest.param((P, with_channel(R1, heartbeat_period=timedelta(seconds=5)), R2), {}, id="quick-enough"),
-    pytest.param(
-        (P, with_channel(R1, settings=ChannelSettings(connect_retry=timedelta(seconds=60))), R2),
-        {A.SLOW_TIMERS: ["db1"]},
-        id="slow-retry",
+        (replace(P, reading=replace(P.reading, gaps=(ReadingGap("events", 1142, "denied"),))), R1),
+        {A.READING_INCOMPLETE: ["db0"]},
+        id="gap",
     ),
     *(
-        pytest.param((replace(P, problems=(problem,)), R1, R2), {A.GREY_FAILURE: ["db0"]}, id=problem.value)
-        for problem in (
-            Problem.WRITE_BLOCKED,
-            Problem.DISK_FULL,
-            Problem.CONNECTIONS_EXHAUSTED,
-            Problem.LATENCY_RISING,
-        )
+        pytest.param((P, replace(R1, grey=grey), R2), {A.GREY_FAILURE: ["db1"]}, id=name)
+        for name, grey in {
+            "write-blocked": GreyState(WriteProbeState.BLOCKED),
+            "disk-full": GreyState(WriteProbeState.DISK_FULL),
+            "saturated": GreyState(saturated=True),
+            "slower": GreyState(recent_latency=timedelta(seconds=1)),
+        }.items()
     ),
     pytest.param(
         (a_primary(answers=False), R1, R2),
@@ -242,7 +241,6 @@ def test_what_is_found_of_a_cluster(instances: tuple[Instance, ...], wanted: Map
 
 
 def test_every_kind_has_a_check_and_a_case() -> None:
-    assert {kind for kind, _ in CHECKS} == set(A)
     raised = {kind for case in CASES for kind in case.values[1]}  # type: ignore[union-attr]
     assert raised == set(A) - {A.OBSERVERS_DISAGREE, A.TRANSACTIONS_LOST, A.CAN_REJOIN}
 
@@ -250,7 +248,7 @@ def test_every_kind_has_a_check_and_a_case() -> None:
 def test_nodes_that_do_not_see_the_same_are_told_each_with_its_word() -> None:
     (told,) = notices(P, R1, R2, context=replace(AROUND, disagreements=DISAGREEMENT))
     assert (told.kind, told.instance) == (A.OBSERVERS_DISAGREE, PRIMARY)
-    assert told.seen == "node1 finds DeadMaster; node2 finds NoProblem"
+    assert told.seen == "node1 finds dead-primary; node2 finds no-problem"
 
 
 @pytest.mark.parametrize(
@@ -292,15 +290,6 @@ def test_a_replica_that_reads_from_another_name_of_its_source_is_its_replica() -
     named = replace(a_primary(answers=False), other_endpoints=(InstanceKey("10.0.0.1", 3306),))
     reader = a_replica(1, source=InstanceKey("10.0.0.1", 3306))
     assert A.PARTIAL_PARTITION in found(named, reader)
-
-
-def test_slow_timers_are_fixed_by_statements_of_the_server_itself() -> None:
-    """MariaDB has other words for them than MySQL."""
-    slow = with_channel(replace(R1, flavor=Flavor.MARIADB), heartbeat_period=timedelta(seconds=30))
-    (told,) = notices(P, slow, R2)
-    assert told.kind is A.SLOW_TIMERS
-    assert "`primacy preflight orders`" in told.remedy
-    assert "SOURCE" not in told.remedy
 
 
 def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() -> None:
@@ -509,6 +498,11 @@ def test_a_notice_keeps_its_begin_and_only_begin_and_end_are_changes() -> None:
 
 
 def test_every_kind_is_rated_and_the_first_are_critical() -> None:
-    by_severity = [rating_of(kind).severity for kind in A]
+    by_severity = [PROBLEMS[kind].severity for kind in A]
     assert by_severity == sorted(by_severity, reverse=True)
     assert by_severity.count(Severity.CRITICAL) == 5
+
+
+def test_each_problem_has_one_code() -> None:
+    assert len({problem.code for problem in CATALOGUE}) == len(CATALOGUE)
+    assert [code_for(kind.orchestrator_code) for kind in FindingKind] == [PROBLEMS[kind].code for kind in FindingKind]

@@ -72,7 +72,7 @@ def test_healthy_instances_can_be_asked_for(capsys: pytest.CaptureFixture[str]) 
 def test_text_has_the_summary_people_know(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([str(SNAPSHOTS / "DeadMasterAndReplicas.json")]) == 0
     head, sentence = capsys.readouterr().out.splitlines()
-    assert head == "db0:3306 (cluster orders): DeadMasterAndReplicas, NoFailoverSupportStructureWarning"
+    assert head == "db0:3306 (cluster orders): dead-primary-and-replicas, no-failover-support"
     assert sentence.startswith("  neither db0:3306 nor any of its replicas responds")
 
 

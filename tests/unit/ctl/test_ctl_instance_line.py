@@ -10,7 +10,7 @@ import pytest
 from services.ctl.text import Mood, plain
 from services.ctl.views.topology import bracket, notes, status
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Downtime, Instance, Problem, PromotionRule
+from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, SemiSync
 from tests.unit.ctl.instances import FRESH, NOW, channel, key, primary, replica
@@ -33,7 +33,7 @@ FAILED = replace(FRESH, last_seen_time=NOW - timedelta(seconds=9), last_check_va
             id="one unknown lag makes it unknown",
         ),
         pytest.param(
-            replace(replica("r", "p", lag_s=300), problems=(Problem.REPLICATION_LAG,)),
+            replica("r", "p", lag_s=300),
             "[5m00s,lagging,9.7.0,ro,ROW,>>,GTID]",
             id="lagging",
         ),
@@ -81,7 +81,7 @@ def test_bracket(instance: Instance, text: str) -> None:
     [
         pytest.param(primary("p"), "ok", Mood.GOOD, id="healthy"),
         pytest.param(
-            replace(primary("p"), problems=(Problem.NOT_RECENTLY_CHECKED,)),
+            replace(primary("p"), reading=replace(primary("p").reading, outdated=True)),
             "stale",
             Mood.BAD,
             id="not looked at lately",
@@ -130,7 +130,7 @@ def test_status_is_the_worst_thing(instance: Instance, word: str, mood: Mood) ->
         ),
         pytest.param(replace(replica("r", "p"), errant_gtid_set="u:1-5"), "errant u:1-5", id="errant GTIDs"),
         pytest.param(
-            replace(primary("p"), problems=(Problem.SEEN_TWICE,)),
+            replace(primary("p"), shares_uuid=True),
             "another server has the same server UUID",
             id="copied UUID",
         ),

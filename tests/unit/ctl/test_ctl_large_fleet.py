@@ -19,12 +19,10 @@ def text(lines: list[Line]) -> str:
     return "\n".join(map(plain, lines))
 
 
-def cluster(number: int, problems: int = 0) -> topology_pb2.Cluster:
+def cluster(number: int) -> topology_pb2.Cluster:
     """Return a cluster of twelve servers."""
     endpoint = topology_pb2.Endpoint(host=f"db{number}", port=3306)
-    return topology_pb2.Cluster(
-        cluster_id=f"c{number}", alias=f"shop{number}", primary=endpoint, instance_count=12, problem_count=problems
-    )
+    return topology_pb2.Cluster(cluster_id=f"c{number}", alias=f"shop{number}", primary=endpoint, instance_count=12)
 
 
 def finding(number: int, kind: pb.FindingKind.ValueType, code: str, lost: str = "") -> pb.Finding:
@@ -41,16 +39,16 @@ def finding(number: int, kind: pb.FindingKind.ValueType, code: str, lost: str = 
 
 
 DEAD = finding(7, pb.FINDING_KIND_DEAD_PRIMARY, "DeadMaster")
-CLUSTERS = [cluster(1), cluster(2, problems=3), cluster(7, problems=1)]
+CLUSTERS = [cluster(1), cluster(2), cluster(7)]
 
 
 def test_clusters_take_a_line_each_worst_first() -> None:
     assert (
         text(clusters_lines(chosen_clusters(CLUSTERS, [DEAD])))
         == """\
-shop7  primary db7:3306  12 servers  1 with problems  DeadMaster
-shop2  primary db2:3306  12 servers  3 with problems
-shop1  primary db1:3306  12 servers"""
+shop7  primary db7:3306  12 servers  dead-primary
+shop1  primary db1:3306  12 servers
+shop2  primary db2:3306  12 servers"""
     )
 
 
@@ -58,7 +56,7 @@ def test_clusters_are_chosen_by_problem_name_and_place() -> None:
     def names(**chosen: object) -> list[str]:
         return [each.alias for each, _ in chosen_clusters(CLUSTERS, [DEAD], **chosen)]  # type: ignore[arg-type]
 
-    assert names(problems=True) == ["shop7", "shop2"]
+    assert names(problems=True) == ["shop7"]
     assert names(name="DB1:") == ["shop1"]
     assert names(within={"c2"}) == ["shop2"]
 
@@ -76,6 +74,6 @@ def test_findings_of_a_lost_data_center_are_folded_below_it() -> None:
     assert text(findings_lines([*dead, DEAD], timedelta(), NOW, (), [lost])).startswith(
         """\
 CRITICAL data centre dc1 is lost: 300 of 302 servers do not respond
-  16  DeadMaster  db0:3306, db1:3306, db2:3306 and 13 more
-CRITICAL DeadMaster db7:3306"""
+  16  dead-primary  db0:3306, db1:3306, db2:3306 and 13 more
+CRITICAL dead-primary db7:3306"""
     )

@@ -155,7 +155,7 @@ def test_finding_says_what_where_since_when_and_why() -> None:
     assert (
         text(findings_lines([DEAD], timedelta(seconds=1), NOW))
         == """
-DeadMaster p:3306 for 2.00 s  cluster orders  can be recovered
+dead-primary p:3306 for 2.00 s  cluster orders  can be recovered
   The primary does not respond and no replica hears from it.
   3 replicas, 3 responding, 0 replicating, 3 cannot connect to the source, 1 lagging"""
     )
@@ -229,7 +229,7 @@ def test_recovery_shows_what_came_of_each_step_and_what_remains() -> None:
         text(recovery_lines(RECOVERY))
         == """
 recovery 7d0c succeeded-with-losses: failover p:3306 -> r1:3306
-  DeadMaster, cluster orders, started automatically, on node1
+  dead-primary, cluster orders, started automatically, on node1
   fencing token 41, epoch 2, started 2026-01-31 11:59:59.000Z, took 500 ms
 finding at 2026-01-31 11:59:58.900Z: The primary does not respond.
 policy
@@ -348,7 +348,7 @@ def test_status_is_a_line_a_node_then_what_is_wrong() -> None:
 node1  h:1          leads          term 4  lease 900 ms  2 of 3 voters  log 90/90  all serving
 node2  h:2          follows node1  term 4  -             has quorum     log 90/90  analysis not serving
 h:3    unreachable  consensus at h:3: does not respond  discovery unreachable
-DeadMaster p:3306 blocked for 1m00s: POLICY
+dead-primary p:3306 blocked for 1m00s: POLICY
   policy is observe; set it to act"""
     )
 
@@ -404,7 +404,7 @@ def test_explanation_is_a_tree_of_rules_and_conditions() -> None:
     assert (
         text(explain_lines([explanation], [], NOW))
         == """
-p:3306: DeadMaster
+p:3306: dead-primary
 ├─ The primary does not respond and no replica hears from it.
 ├─ 3 replicas, 3 responding, 0 replicating, 3 cannot connect to the source, 1 lagging
 ├─ rules: dead-primary: decided by rule 2
@@ -514,36 +514,31 @@ def test_ignored_endpoints_are_counted_and_listed() -> None:
 def test_changes_are_told_with_how_long_the_finding_before_held() -> None:
     change = analysis_pb2.FindingChange(
         instance=at("p"),
-        orchestrator_before="NoProblem",
-        orchestrator_after="DeadMaster",
+        before=analysis_pb2.FINDING_KIND_NO_PROBLEM,
+        after=analysis_pb2.FINDING_KIND_DEAD_PRIMARY,
         change_time=ago(0),
         lasted=milliseconds(4200),
     )
-    assert text(changes_lines([change])).endswith("  p:3306  NoProblem -> DeadMaster  after 4.20 s")
+    assert text(changes_lines([change])).endswith("  p:3306  no-problem -> dead-primary  after 4.20 s")
     assert text(changes_lines([])) == "\nno changes are recorded"
 
 
-def test_a_finding_of_warnings_alone_has_their_names_and_its_marks() -> None:
+def test_a_finding_has_its_code_and_its_marks() -> None:
     finding = analysis_pb2.Finding(
         instance=at("p"),
-        kind=analysis_pb2.FINDING_KIND_NO_PROBLEM,
-        orchestrator_code="NoProblem",
-        orchestrator_warnings=["NoLoggingReplicasStructureWarning"],
-        structure_warnings=[analysis_pb2.STRUCTURE_WARNING_NO_LOGGING_REPLICAS],
+        kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY,
         replicas_downtimed=True,
     )
     head = text(findings_lines([finding], timedelta(seconds=1), NOW)).splitlines()[1]
-    assert head.startswith("NoLoggingReplicasStructureWarning p:3306")
+    assert head.startswith("dead-primary p:3306")
     assert "all replicas in downtime" in head
 
 
-def test_an_explanation_shows_what_was_seen_by_whom_every_warning_and_gate_and_what_lifts_a_blocker() -> None:
+def test_an_explanation_shows_what_was_seen_by_whom_every_gate_and_what_lifts_a_blocker() -> None:
     explanation = analysis_pb2.Explanation(
         instance=at("p"),
         finding=analysis_pb2.Finding(
-            kind=analysis_pb2.FINDING_KIND_NO_PROBLEM,
-            structure_warnings=[analysis_pb2.STRUCTURE_WARNING_NO_LOGGING_REPLICAS],
-            orchestrator_warnings=["NoLoggingReplicasStructureWarning"],
+            kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY,
             observers=[
                 analysis_pb2.ObserverVerdict(node="node1", standing=analysis_pb2.ObserverVerdict.STANDING_AGREES),
                 analysis_pb2.ObserverVerdict(
@@ -556,15 +551,6 @@ def test_an_explanation_shows_what_was_seen_by_whom_every_warning_and_gate_and_w
         witnesses=[
             analysis_pb2.Witness(instance=at("p"), valid=True, age=milliseconds(20), seen="it responds"),
             analysis_pb2.Witness(instance=at("r"), seen="lag not known (limit 10 s)"),
-        ],
-        warnings=[
-            analysis_pb2.WarningTrace(
-                number=1,
-                warning=analysis_pb2.STRUCTURE_WARNING_NO_LOGGING_REPLICAS,
-                conditions=[analysis_pb2.ConditionTrace(text="none logs", seen="0 of 3", holds=True)],
-                holds=True,
-            ),
-            analysis_pb2.WarningTrace(number=2, warning=analysis_pb2.STRUCTURE_WARNING_NO_FAILOVER_SUPPORT),
         ],
         suppressions=[analysis_pb2.Suppression(name="downtime", reason="it is in downtime", remedy="its end")],
     )
@@ -585,19 +571,15 @@ def test_an_explanation_shows_what_was_seen_by_whom_every_warning_and_gate_and_w
     assert (
         text(explain_lines([explanation], [elsewhere, blocked], NOW))
         == """
-p:3306: NoLoggingReplicasStructureWarning
+p:3306: dead-primary
 ├─ 0 replicas, 0 responding, 0 replicating, 0 cannot connect to the source
 ├─ seen
 │  ├─ p:3306: valid, read 20 ms ago; it responds
 │  └─ r:3306: not valid, never read; lag not known (limit 10 s)
 ├─ nodes
 │  ├─ node1: agrees
-│  └─ node2: differs, its finding is UnreachableMaster
+│  └─ node2: differs, its finding is unreachable-primary
 ├─ rules: not evaluated, because the instance has no known replicas
-├─ warnings: W1
-│  ├─ W1 no-logging-replicas: applies
-│  │  └─ + none logs: 0 of 3
-│  └─ W2 no-failover-support: does not apply
 ├─ suppressed
 │  └─ downtime: it is in downtime
 │     └─ to unblock: its end
@@ -653,7 +635,7 @@ def test_blocker_says_since_when_until_when_by_whom_and_what_lifts_it() -> None:
         by="ada",
     )
     told = """
-DeadMaster p:3306 blocked for 2.00 s: DOWNTIME
+dead-primary p:3306 blocked for 2.00 s: DOWNTIME
   p:3306 is in downtime
   until 2026-01-31 12:01:00.000Z, by ada
   to unblock: `primacy downtime end p:3306`"""
@@ -691,10 +673,10 @@ def test_standing_says_what_holds_and_who_says_so() -> None:
 
 
 def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
-    found = discovery_pb2.PreflightResponse(
+    found = analysis_pb2.PreflightResponse(
         advice=[
-            discovery_pb2.Advice(
-                severity=discovery_pb2.ADVICE_SEVERITY_WARNING,
+            analysis_pb2.Advice(
+                severity=analysis_pb2.ADVICE_SEVERITY_WARNING,
                 endpoint=at("p"),
                 check="sync_binlog",
                 problem="sync_binlog = 0",
@@ -704,8 +686,8 @@ def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
             )
         ],
         undecided=[
-            discovery_pb2.UndecidedCheck(
-                severity=discovery_pb2.ADVICE_SEVERITY_CRITICAL, endpoint=at("r"), check="log_bin", reason="not read"
+            analysis_pb2.UndecidedCheck(
+                severity=analysis_pb2.ADVICE_SEVERITY_CRITICAL, endpoint=at("r"), check="log_bin", reason="not read"
             )
         ],
         unread=[at("q")],
@@ -728,25 +710,25 @@ unread q:3306  no data
 @pytest.mark.parametrize(
     ("found", "breaks"),
     [
-        pytest.param(discovery_pb2.PreflightResponse(read=[at("p")]), False, id="nothing wrong"),
-        pytest.param(discovery_pb2.PreflightResponse(), True, id="nothing read"),
-        pytest.param(discovery_pb2.PreflightResponse(read=[at("p")], unread=[at("r")]), True, id="one not read"),
+        pytest.param(analysis_pb2.PreflightResponse(read=[at("p")]), False, id="nothing wrong"),
+        pytest.param(analysis_pb2.PreflightResponse(), True, id="nothing read"),
+        pytest.param(analysis_pb2.PreflightResponse(read=[at("p")], unread=[at("r")]), True, id="one not read"),
         pytest.param(
-            discovery_pb2.PreflightResponse(
+            analysis_pb2.PreflightResponse(
                 read=[at("p")],
-                undecided=[discovery_pb2.UndecidedCheck(severity=discovery_pb2.ADVICE_SEVERITY_CRITICAL)],
+                undecided=[analysis_pb2.UndecidedCheck(severity=analysis_pb2.ADVICE_SEVERITY_CRITICAL)],
             ),
             True,
             id="what may break it is not known",
         ),
         pytest.param(
-            discovery_pb2.PreflightResponse(
-                read=[at("p")], advice=[discovery_pb2.Advice(severity=discovery_pb2.ADVICE_SEVERITY_WARNING)]
+            analysis_pb2.PreflightResponse(
+                read=[at("p")], advice=[analysis_pb2.Advice(severity=analysis_pb2.ADVICE_SEVERITY_WARNING)]
             ),
             False,
             id="slow",
         ),
     ],
 )
-def test_preflight_would_break(found: discovery_pb2.PreflightResponse, *, breaks: bool) -> None:
+def test_preflight_would_break(found: analysis_pb2.PreflightResponse, *, breaks: bool) -> None:
     assert would_break(found) is breaks

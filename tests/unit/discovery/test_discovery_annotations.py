@@ -16,7 +16,7 @@ from services.discovery.core.model import EndpointIgnored, Limits, ProbeDepth, R
 from services.discovery.core.topology import Topology
 from services.shared.registry.items import Registry, Scope
 from services.shared.topology.channel import ChannelSettings
-from services.shared.topology.instance import Downtime, Instance, Problem, PromotionRule, Tag
+from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.reading import ReadingGap
 from tests.support.registry_items import downtime_item, pool_item, registry_of, rule_item, tag_item, written
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result
@@ -60,7 +60,8 @@ def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
     found = topology.instances[key("r1")]
     assert (found.data_center, found.promotion_rule, found.semi_sync.priority) == ("east", PromotionRule.PREFER_NOT, 2)
     assert found.channels[0].query_lag == timedelta(seconds=31.5)
-    assert {Problem.REPLICATION_LAG, Problem.READING_INCOMPLETE} <= set(found.problems)
+    assert found.channels[0].lags()
+    assert found.reading.gaps
     assert found.reading.gaps == failed
 
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.freshness import after_failure, after_success, is_recent, is_valid, while_hanging
+from services.discovery.core.freshness import after_failure, after_success, is_valid, while_hanging
 from services.discovery.core.model import Limits, ProbeFailure
 from services.shared.topology.reading import FailureKind, Reading
 from tests.unit.discovery.fleets import REFUSED, at
@@ -63,14 +63,3 @@ def test_hanging_probe_ends_validity_after_poll_and_grace(attempted_s: float, va
     assert reading.last_check_valid is valid
     assert is_valid(reading, LIMITS) is valid
     assert reading.last_checked_time == at(0)
-
-
-@pytest.mark.parametrize(
-    ("now_s", "recent"), [pytest.param(25, True, id="five_polls"), pytest.param(25.1, False, id="more")]
-)
-def test_recent_is_within_five_polls(now_s: float, recent: bool) -> None:
-    assert is_recent(SEEN, at(now_s), LIMITS) is recent
-
-
-def test_what_was_never_checked_is_not_recent() -> None:
-    assert not is_recent(Reading(), at(0), LIMITS)

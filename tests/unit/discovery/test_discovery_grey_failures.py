@@ -9,10 +9,10 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.grey_failures import LatencyTrend, after_write, grey_problems, grey_state, write_state
+from services.discovery.core.grey_failures import LatencyTrend, after_write, grey_state, write_state
 from services.discovery.core.model import DirectoryEntry, ProbeFailure
 from services.discovery.settings import DiscoverySettings
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind, Reading, ReadingGap
 from services.shared.topology.server import GreyState, ServerSettings, WriteProbeState
 from tests.unit.discovery.fleets import at, instance, key, uuid
@@ -23,26 +23,26 @@ MS = timedelta(milliseconds=1)
 
 
 @pytest.mark.parametrize(
-    ("number", "took", "state", "problem"),
+    ("number", "took", "state", "fails"),
     [
-        pytest.param(None, 2 * MS, WriteProbeState.OK, None, id="written"),
-        pytest.param(None, 900 * MS, WriteProbeState.SLOW, None, id="written_slowly"),
-        pytest.param(0, 900 * MS, WriteProbeState.BLOCKED, Problem.WRITE_BLOCKED, id="no_answer"),
-        pytest.param(1205, 900 * MS, WriteProbeState.BLOCKED, Problem.WRITE_BLOCKED, id="waits_for_a_lock"),
-        pytest.param(1021, MS, WriteProbeState.DISK_FULL, Problem.DISK_FULL, id="disk_full"),
-        pytest.param(1114, MS, WriteProbeState.DISK_FULL, Problem.DISK_FULL, id="table_full"),
-        pytest.param(1036, MS, WriteProbeState.READ_ONLY_FILE_SYSTEM, Problem.DISK_FULL, id="read_only_files"),
-        pytest.param(1290, MS, WriteProbeState.READ_ONLY, None, id="read_only_server"),
-        pytest.param(1142, MS, WriteProbeState.FAILED, Problem.WRITE_BLOCKED, id="anything_else"),
+        pytest.param(None, 2 * MS, WriteProbeState.OK, False, id="written"),
+        pytest.param(None, 900 * MS, WriteProbeState.SLOW, False, id="written_slowly"),
+        pytest.param(0, 900 * MS, WriteProbeState.BLOCKED, True, id="no_answer"),
+        pytest.param(1205, 900 * MS, WriteProbeState.BLOCKED, True, id="waits_for_a_lock"),
+        pytest.param(1021, MS, WriteProbeState.DISK_FULL, True, id="disk_full"),
+        pytest.param(1114, MS, WriteProbeState.DISK_FULL, True, id="table_full"),
+        pytest.param(1036, MS, WriteProbeState.READ_ONLY_FILE_SYSTEM, True, id="read_only_files"),
+        pytest.param(1290, MS, WriteProbeState.READ_ONLY, False, id="read_only_server"),
+        pytest.param(1142, MS, WriteProbeState.FAILED, True, id="anything_else"),
     ],
 )
 def test_write_probe_is_told_by_number(
-    number: int | None, took: timedelta, state: WriteProbeState, problem: Problem | None
+    number: int | None, took: timedelta, state: WriteProbeState, *, fails: bool
 ) -> None:
     assert write_state(number, took, SLOW) is state
     after = after_write(GreyState(), number, took, SLOW, at(0))
     assert (after.write_state, after.error_number) == (state, number or 0)
-    assert grey_problems(after) == ([problem] if problem else [])
+    assert Instance(key("p"), grey=after).fails_writes is fails
 
 
 def test_writes_that_go_well_are_not_a_change_each() -> None:
@@ -74,8 +74,7 @@ def trend_of(*latencies_ms: float) -> LatencyTrend:
 )
 def test_latency_is_compared_with_what_it_was(latencies: list[float], rising: bool) -> None:
     assert trend_of(*latencies).rising is rising
-    problems = grey_problems(grey_state(instance("p"), None, trend_of(*latencies)))
-    assert problems == ([Problem.LATENCY_RISING] if rising else [])
+    assert (grey_state(instance("p"), None, trend_of(*latencies)) is not None) is rising
 
 
 FULL = replace(instance("p"), settings=ServerSettings(max_connections=100), connection_count=99)
@@ -95,7 +94,7 @@ FULL = replace(instance("p"), settings=ServerSettings(max_connections=100), conn
     ],
 )
 def test_server_that_is_full_is_told_from_one_that_is_dead(seen: Instance, full: bool) -> None:
-    assert (Problem.CONNECTIONS_EXHAUSTED in grey_problems(grey_state(seen, None, None))) is full
+    assert (grey_state(seen, None, None) == GreyState(saturated=True)) is full
 
 
 def with_writes(fleet: Sequence[Instance]) -> DiscoverySettings:
@@ -114,7 +113,7 @@ def test_only_primaries_that_take_writes_are_written_to() -> None:
             assert grey.write_state is WriteProbeState.OK
             runner.gaps = (ReadingGap("write_probe", 1021, "disk full"),)
             await asyncio.sleep(3)
-            assert Problem.DISK_FULL in watched.topology.instances[key("p")].problems
+            assert watched.topology.instances[key("p")].fails_writes
             watched.prober.answers[key("p")] = instance("p", read_only=True)
             await asyncio.sleep(6)
             runner.asked.clear()
@@ -171,7 +170,7 @@ def test_saturated_server_is_alive(  # A burst upon it must not take it for dead
             watched.prober.answers[key("p")] = ProbeFailure(FailureKind.SATURATED, 1040, "Too many connections")
             await asyncio.sleep(10)
             primary = watched.topology.instances[key("p")]
-            assert Problem.CONNECTIONS_EXHAUSTED in primary.problems
+            assert primary.grey == GreyState(saturated=True)
             assert primary.suspicion is not None
             assert [one.error_number for one in primary.suspicion.evidence if one.observer is None] == [1040]
 

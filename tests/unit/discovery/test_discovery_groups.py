@@ -10,7 +10,7 @@ import pytest
 from services.discovery.core.membership import new_cluster_id
 from services.discovery.core.model import DirectoryEntry, Limits, ProbeDepth
 from services.discovery.core.topology import Topology
-from services.shared.topology.instance import Instance, Problem, ReportedReplica
+from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberState as S
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, member, result, uuid
@@ -93,7 +93,7 @@ def test_member_that_its_group_put_out_stays_in_its_cluster_and_is_no_primary() 
     topology.apply(result(member("a", online=False), at_s=10))
     (cluster,) = topology.clusters.values()
     assert (cluster.primary, cluster.instance_count) == (key("b"), 3)
-    assert Problem.GROUP_MEMBER_NOT_ONLINE in topology.instances[key("a")].problems
+    assert not topology.instances[key("a")].steady
 
 
 def test_member_that_calls_itself_by_another_name_is_found_by_its_identity() -> None:
@@ -123,15 +123,7 @@ def test_source_that_was_never_read_leaves_it_unknown_whether_a_replica_is_erran
     replica = topology.instances[key("m")]
     assert replica.errant_gtid_set == ""
     assert replica.errant_gtid_unknown_reason == "never read: q:3306"
-    assert Problem.ERRANT_GTID_UNKNOWN in replica.problems
-
-
-def test_ring_of_three_is_told_and_a_pair_is_none() -> None:
-    ring = topology_of(instance("a", "b"), instance("b", "c"), instance("c", "a"), instance("r", "a"))
-    in_ring = {one.key.host for one in ring.instances.values() if Problem.REPLICATION_RING in one.problems}
-    assert in_ring == {"a", "b", "c"}
-    pair = topology_of(instance("a", "b"), instance("b", "a"))
-    assert not any(Problem.REPLICATION_RING in one.problems for one in pair.instances.values())
+    assert replica.errant_gtid_unknown_reason
 
 
 def reporting(name: str, *reports: ReportedReplica) -> Instance:

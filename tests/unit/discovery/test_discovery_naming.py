@@ -16,7 +16,7 @@ from services.discovery.core.naming import RETRY, LookupResult, NameMethod, Name
 from services.discovery.core.topology import Topology
 from services.discovery.ports import Resolver
 from services.discovery.resolver import THREADS, SystemResolver
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.unit.discovery.fleets import at, instance, key, result
 from tests.unit.discovery.watched_fleet import ScriptedResolver, Watched, run_virtually
@@ -105,13 +105,13 @@ def test_name_that_leads_elsewhere_is_a_problem_until_the_connection_follows() -
     read(topology, instance("db1"), 0, "10.0.0.1")
     topology.note_name("db1", HERE, at(1))
     assert topology.instances[key("db1")].addresses == HERE.addresses
-    assert topology.instances[key("db1")].problems == ()
+    assert topology.instances[key("db1")].steady
     delta = topology.note_name("db1", THERE, at(2))
-    assert delta.changed[key("db1")].problems == (Problem.NAME_RESOLVES_ELSEWHERE,)
+    assert delta.changed[key("db1")].resolves_elsewhere
     topology.note_name("db1", LookupResult(problem="no answer in time"), at(3))
-    assert topology.instances[key("db1")].problems == (Problem.NAME_RESOLVES_ELSEWHERE,)
+    assert topology.instances[key("db1")].resolves_elsewhere
     read(topology, instance("db1"), 4, "10.0.0.2")
-    assert topology.instances[key("db1")].problems == ()
+    assert topology.instances[key("db1")].steady
 
 
 def test_names_are_kept_resolved_and_a_resolver_that_hangs_delays_no_probe() -> None:

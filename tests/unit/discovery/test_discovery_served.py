@@ -12,20 +12,24 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf import timestamp_pb2
+from primacy.analysis.v1 import analysis_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
+from services.analysis.convert import inspection_from_proto
+from services.analysis.core.checks.preflight import report
+from services.analysis.core.view import ClusterContext
 from services.discovery.__main__ import filters
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.core.model import Remembered
-from services.discovery.preflight_runner import PreflightRunner
+from services.discovery.inspection import Inspector
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.runtime.callers import Caller, set_caller
-from services.shared.runtime.clock import SteadyClock
+from services.shared.runtime.clock import SteadyClock, utc_now
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
@@ -79,7 +83,7 @@ async def served(tmp_path: Path) -> AsyncIterator[Served]:
     server = GrpcServer(ServiceSettings(), DOMAIN, ERRORS, [SERVICE])
     resolver = SystemResolver(timedelta(seconds=5))
     servicer = DiscoveryServicer(
-        served.app, HistoryQueries(served.store), resolver, PreflightRunner(served.app, served.queries)
+        served.app, HistoryQueries(served.store), resolver, Inspector(served.app, served.queries)
     )
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(servicer, server.grpc)
     port = server.listen("127.0.0.1:0")
@@ -125,12 +129,13 @@ async def test_preflight_of_servers_that_tell_nothing_finds_nothing_fine(served:
     served.prober.answers[R2.key] = REFUSED
     for each in (P, R1):
         served.prober.answers[each.key] = replace(each, version="8.4.0")
-    found = await served.stub.Preflight(pb.PreflightRequest(cluster="p:3306"), timeout=10)
+    inspection = await served.stub.Inspect(pb.InspectRequest(cluster="p:3306"), timeout=10)
+    found = report(*inspection_from_proto(inspection, ClusterContext(utc_now())))
     assert [each.host for each in found.read] == ["p", "r1"]
     assert [each.host for each in found.unread] == ["r2"]
-    critical = [each for each in found.undecided if each.severity == pb.ADVICE_SEVERITY_CRITICAL]
-    assert {(each.endpoint.host, each.check) for each in critical} >= {("p", "log_bin"), ("r1", "recovery_grants")}
-    assert {each.reason for each in critical if each.check == "log_bin"} == {
+    critical = [each for each in found.undecided if each.severity == analysis_pb2.ADVICE_SEVERITY_CRITICAL]
+    assert {(each.endpoint.host, each.check) for each in critical} >= {("p", "log-bin"), ("r1", "recovery-grants")}
+    assert {each.reason for each in critical if each.check == "log-bin"} == {
         "variables could not be read: denied (1227)"
     }
     assert set(served.queries.asked) == {P.key, R1.key}
@@ -154,22 +159,23 @@ async def test_preflight_looks_at_the_account_of_recoveries(served: Served, host
     }
     served.queries.rows = rows
     served.prober.answers[P.key] = replace(P, version="8.4.0")
-    report = await PreflightRunner(served.app, served.queries, "fixer").inspect("p:3306")
-    told = {each.check: each.problem for each in report.advice} | {each.check: each.why for each in report.undecided}
-    assert told["recovery_grants"] == said
-    assert "probe_grants" not in told
+    inspection = await Inspector(served.app, served.queries, "fixer").inspect("p:3306")
+    found = report(*inspection_from_proto(inspection, ClusterContext(utc_now())))
+    told = {each.check: each.problem for each in found.advice} | {each.check: each.reason for each in found.undecided}
+    assert told["recovery-grants"] == said
+    assert "probe-grants" not in told
 
 
 async def test_preflights_that_wait_share_one_reading_of_the_servers(served: Served) -> None:
     for each in (P, R1, R2):
         served.prober.answers[each.key] = replace(each, version="8.4.0")
-    request = pb.PreflightRequest(cluster="p:3306")
-    await asyncio.gather(*(served.stub.Preflight(request, timeout=10) for _ in range(20)))
+    request = pb.InspectRequest(cluster="p:3306")
+    await asyncio.gather(*(served.stub.Inspect(request, timeout=10) for _ in range(20)))
     assert served.queries.asked.count(P.key) < 20
 
 
 async def test_preflight_of_an_unknown_cluster_is_refused(served: Served) -> None:
-    error = await refusal(served.stub.Preflight(pb.PreflightRequest(cluster="x"), timeout=10))
+    error = await refusal(served.stub.Inspect(pb.InspectRequest(cluster="x"), timeout=10))
     assert (error.code, error.reason) == (grpc.StatusCode.NOT_FOUND, "CLUSTER_UNKNOWN")
 
 
@@ -180,7 +186,7 @@ async def test_preflight_of_an_unknown_cluster_is_refused(served: Served) -> Non
         pytest.param(lambda s: s.ListHistory(pb.ListHistoryRequest(end_time=NO_TIME)), "end_time", id="history"),
         pytest.param(lambda s: s.GetCluster(pb.GetClusterRequest()), "cluster", id="cluster"),
         pytest.param(lambda s: s.ForgetCluster(pb.ForgetClusterRequest()), "cluster", id="forget"),
-        pytest.param(lambda s: s.Preflight(pb.PreflightRequest()), "cluster", id="preflight"),
+        pytest.param(lambda s: s.Inspect(pb.InspectRequest()), "cluster", id="preflight"),
     ],
 )
 async def test_malformed_field_is_named(served: Served, call: Callable[[Any], Any], field: str) -> None:
@@ -211,15 +217,6 @@ async def test_instances_are_filtered(served: Served) -> None:
     for name, (wanted, found) in FILTERS.items():
         response = await served.stub.ListInstances(pb.ListInstancesRequest(filter=wanted), timeout=10)
         assert [one.endpoint.host for one in response.instances] == found, name
-
-
-async def test_problems_come_with_their_facts(served: Served) -> None:
-    served.prober.answers[R1.key] = REFUSED
-    await served.stub.Refresh(pb.RefreshRequest(endpoint=endpoint("r1")), timeout=10)
-    response = await served.stub.ListProblems(pb.ListProblemsRequest(), timeout=10)
-    (problem,) = response.problems
-    assert (problem.endpoint.host, problem.problem) == ("r1", topology_pb2.PROBLEM_LAST_CHECK_INVALID)
-    assert problem.text == "its last probe failed: Connection refused (111)"
 
 
 async def test_clusters_are_found_and_forgotten_by_id_and_alias(served: Served) -> None:
@@ -302,7 +299,7 @@ async def test_names_are_resolved_and_ports_tried(served: Served) -> None:
 async def test_viewer_cannot_try_the_ports_of_other_hosts(served: Served) -> None:
     resolver = SystemResolver(timedelta(seconds=5))
     servicer = DiscoveryServicer(
-        served.app, HistoryQueries(served.store), resolver, PreflightRunner(served.app, served.queries)
+        served.app, HistoryQueries(served.store), resolver, Inspector(served.app, served.queries)
     )
     set_caller(Caller("cert:eve", "", Role.VIEWER))
     port = topology_pb2.Endpoint(host="127.0.0.1", port=22)

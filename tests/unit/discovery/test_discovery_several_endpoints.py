@@ -16,7 +16,7 @@ from services.discovery.core.model import DirectoryEntry, Limits, Remembered
 from services.discovery.core.result_merger import ResultMerger
 from services.discovery.core.topology import Topology
 from services.shared.topology.channel import BinlogPosition, ThreadState
-from services.shared.topology.instance import Instance, Problem, ReportedReplica
+from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.server import Flavor, ServerSettings
@@ -82,7 +82,7 @@ def test_replicas_of_all_endpoints_are_replicas_of_one_server(order: tuple[Insta
     assert sorted(each.host for each in topology.instances) == ["p", "r", "s"]
     p, s = topology.instances[key("p")], topology.instances[key("s")]
     assert [each.key.host for each in topology.replicas(p.key)] == ["r", "s"]
-    assert (p.other_endpoints, p.problems, s.problems, s.depth) == ((key("vip"),), (), (), 1)
+    assert (p.other_endpoints, p.steady, s.steady, s.depth) == ((key("vip"),), True, True, 1)
     assert (s.sources, s.channels[0].endpoint) == ((p.key,), key("vip"))
     (cluster,) = topology.clusters.values()
     assert (cluster.primary, cluster.instance_count) == (p.key, 3)
@@ -110,7 +110,7 @@ def test_servers_with_a_copied_uuid_are_two() -> None:
         take(merging, [read("p"), clone], at_s=at_s)
     assert sorted(each.host for each in topology.instances) == ["c", "p", "r", "s"]
     for name in ("p", "c"):
-        assert topology.instances[key(name)].problems == (Problem.SEEN_TWICE,)
+        assert topology.instances[key(name)].shares_uuid
     assert topology.instances[key("r")].sources == (key("p"),)
 
 
@@ -153,7 +153,7 @@ def test_server_that_moved_is_known_under_its_new_endpoint_after_a_while() -> No
     new = read("new", of="p", started_s=6)
     take(merging, [new], at_s=7)
     moved = topology.instances[key("p")]
-    assert (moved.reading.last_check_valid, moved.problems) == (True, (Problem.MOVED,))
+    assert (moved.reading.last_check_valid, moved.moved) == (True, True)
     chronicle = Chronicle(topology.instances.values())
     for at_s in (12, 15):
         take(merging, [new], at_s=at_s)
@@ -161,7 +161,7 @@ def test_server_that_moved_is_known_under_its_new_endpoint_after_a_while() -> No
     assert (key("p"), HistoryKind.MOVED) in [(event.key, event.kind) for event in events]
     assert sorted(each.host for each in topology.instances) == ["new", "r"]
     moved = topology.instances[key("new")]
-    assert (moved.cluster_id, moved.other_endpoints, moved.problems) == (cluster_id, (key("p"),), ())
+    assert (moved.cluster_id, moved.other_endpoints, moved.steady) == (cluster_id, (key("p"),), True)
     assert topology.instances[key("r")].sources == (key("new"),)
 
 
@@ -190,7 +190,7 @@ def test_server_is_dead_once_it_answers_at_none_of_its_endpoints() -> None:
             watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.05)
             p = watched.topology.instances[key("p")]
-            assert (p.reading.last_check_valid, p.problems) == (True, (Problem.MOVED,))
+            assert (p.reading.last_check_valid, p.moved) == (True, True)
             watched.prober.answers[key("vip")] = REFUSED
             watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.3)

@@ -13,16 +13,16 @@ from services.discovery.core.membership import new_cluster_id
 from services.discovery.core.model import Delta, DirectoryEntry, Limits, ProbeDepth, ProbeFailure, Remembered
 from services.discovery.core.topology import Topology
 from services.shared.registry.items import FLEET, Registry
-from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import reading_update_of, renewed
-from services.shared.topology.server import Flavor, MariadbGtidState
+from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
 
-LIMITS = Limits(poll=timedelta(seconds=5), grace=timedelta(seconds=1), lag=timedelta(seconds=10))
+LIMITS = Limits(poll=timedelta(seconds=5), grace=timedelta(seconds=1))
 P, R1, R2, R3 = instance("p"), instance("r1", "p"), instance("r2", "p"), instance("r3", "r2")
 P_CLUSTER = new_cluster_id(uuid("p"))
 
@@ -53,7 +53,7 @@ def test_tree_is_the_same_in_whatever_order_it_was_found(order: list[Instance]) 
     (cluster,) = topology.clusters.values()
     assert cluster.primary == key("p")
     assert cluster.alias == "p:3306"
-    assert (cluster.instance_count, cluster.problem_count, cluster.epoch) == (4, 0, 0)
+    assert (cluster.instance_count, cluster.epoch) == (4, 0)
 
 
 def test_delta_has_what_changed_and_no_more() -> None:
@@ -69,7 +69,7 @@ def test_source_that_was_never_read_leaves_depth_unknown() -> None:
     topology = topology_of(R1)
     topology.apply(result(REFUSED, of="p"))
     assert depths(topology) == {"r1": None, "p": None}
-    assert Problem.LAST_CHECK_INVALID in topology.instances[key("p")].problems
+    assert not topology.instances[key("p")].reading.last_check_valid
     (cluster,) = topology.clusters.values()
     assert cluster.primary is None
     assert cluster.cluster_id == P_CLUSTER  # The replica knows whose transactions it reads.
@@ -172,10 +172,10 @@ def test_co_primary_ends_when_one_turns_away() -> None:
 
 def test_two_endpoints_of_one_server_are_seen_twice_until_one_is_forgotten() -> None:
     topology = topology_of(P, instance("alias-of-p", server_uuid=uuid("p")))
-    assert all(one.problems == (Problem.SEEN_TWICE,) for one in topology.instances.values())
+    assert all(one.shares_uuid for one in topology.instances.values())
     delta = topology.forget(key("alias-of-p"), at(10))
     assert delta.removed == {key("alias-of-p")}
-    assert topology.instances[key("p")].problems == ()
+    assert topology.instances[key("p")].steady
     assert topology.clusters[P_CLUSTER].instance_count == 1
 
 
@@ -194,37 +194,10 @@ def test_replaced_server_at_an_endpoint_has_a_new_identity() -> None:
     assert topology.instances[key("p")].cluster_id == P_CLUSTER
 
 
-@pytest.mark.parametrize(
-    ("io", "lag", "delay", "problems"),
-    [
-        pytest.param(ThreadState.ON, timedelta(seconds=10), timedelta(), (), id="at_the_limit"),
-        pytest.param(ThreadState.ON, timedelta(seconds=11), timedelta(), (Problem.REPLICATION_LAG,), id="lags"),
-        pytest.param(ThreadState.ON, timedelta(seconds=39), timedelta(seconds=30), (), id="delayed_on_purpose"),
-        pytest.param(ThreadState.ON, None, timedelta(), (Problem.REPLICATION_LAG,), id="lag_unknown"),
-        pytest.param(ThreadState.CONNECTING, None, timedelta(), (Problem.NOT_REPLICATING,), id="not_connected"),
-        pytest.param(ThreadState.UNKNOWN, None, timedelta(), (Problem.NOT_REPLICATING,), id="state_unknown"),
-    ],
-)
-def test_replication_problems(
-    io: ThreadState, lag: timedelta | None, delay: timedelta, problems: tuple[Problem, ...]
-) -> None:
-    replica = instance("r1", "p", io=io)
-    replica = replace(replica, channels=(replace(replica.channels[0], lag=lag, sql_delay=delay),))
-    assert topology_of(P, replica).instances[key("r1")].problems == problems
-
-
-def test_time_alone_makes_an_instance_not_recently_checked() -> None:
-    topology = topology_of(P)
-    assert not topology.note_time(at(25))
-    delta = topology.note_time(at(26))
-    assert delta.changed[key("p")].problems == (Problem.NOT_RECENTLY_CHECKED,)
-    assert delta.changed_clusters[P_CLUSTER].problem_count == 1
-
-
 def test_hanging_probe_shows_before_it_ends() -> None:
     topology = topology_of(P)
     delta = topology.note_hanging(key("p"), at(7))
-    assert delta.changed[key("p")].problems == (Problem.LAST_CHECK_INVALID,)
+    assert not delta.changed[key("p")].reading.last_check_valid
     assert not topology.note_hanging(key("unknown"), at(7))
 
 
@@ -240,7 +213,7 @@ def test_errant_transactions_need_a_source_read_later() -> None:
     assert errant_of(topology, "r1") == ""  # The primary was read before: it may have them by now.
     delta = topology.apply(result(instance("p", executed=f"{uuid('p')}:1-11"), at_s=6))
     assert delta.changed[key("r1")].errant_gtid_set == errant
-    assert delta.changed[key("r1")].problems == (Problem.ERRANT_GTID,)
+    assert delta.changed[key("r1")].errant_gtid_set
     topology.apply(result(replica, at_s=10))
     assert errant_of(topology, "r1") == errant  # Kept until it can be told anew.
     topology.apply(result(instance("p", executed=f"{uuid('p')}:1-11,{errant}"), at_s=11))
@@ -359,7 +332,6 @@ def test_changes_in_order_make_the_whole(history: list[Instance | tuple[str, Pro
     for cluster_id, cluster in clusters.items():
         members = [one for one in instances.values() if one.cluster_id == cluster_id]
         assert cluster.instance_count == len(members) > 0
-        assert cluster.problem_count == sum(1 for one in members if one.problems)
     for one in instances.values():
         parent = instances.get(one.sources[0]) if one.sources else None
         if parent is not None:
@@ -422,7 +394,7 @@ def test_reading_that_becomes_outdated_and_recent_again_changes_nothing_else() -
     assert late.moved == {key("p"), key("a")}, "and each instance is sent as a small update"
     assert list(topology.clusters.values()) == [cluster], "it says nothing about the servers"
     outdated = topology.instances[key("a")]
-    assert outdated.problems == (Problem.LAST_CHECK_INVALID,)
+    assert not outdated.reading.last_check_valid
     assert renewed(before, reading_update_of(outdated, moved=True)) == outdated
 
     delta = topology.apply(result(instance("a", "p", executed=f"{uuid('p')}:1-5"), at_s=11))
@@ -432,3 +404,41 @@ def test_reading_that_becomes_outdated_and_recent_again_changes_nothing_else() -
     after = topology.instances[key("a")]
     assert renewed(outdated, reading_update_of(after, moved=True)) == after
     assert altered(after, reading=before.reading) == before
+
+
+def running(server: Instance, at_s: float, uptime_s: float, file: int, count: int, at_start: int = 0) -> Instance:
+    return replace(
+        server,
+        uptime=timedelta(seconds=uptime_s),
+        gtid_read_time=at(at_s),
+        binlog_position=BinlogPosition(f"binlog.{file:06d}", count),
+        binlog_position_time=at(at_s),
+        executed_gtid_set=f"{uuid('p')}:1-{count}",
+        restart_gtid_set=f"{uuid('p')}:1-{at_start}" if at_start else None,
+    )
+
+
+@pytest.mark.parametrize(
+    ("after", "lost"),
+    [
+        pytest.param(running(P, 60, 5, 3, 12, at_start=10), None, id="restart"),
+        pytest.param(running(P, 60, 160, 3, 12, at_start=7), None, id="rotation"),
+        pytest.param(running(R1, 60, 5, 1, 7, at_start=7), None, id="restored-replica"),
+        pytest.param(running(P, 60, 5, 3, 7), "8-10", id="restore"),
+        pytest.param(running(P, 60, 5, 3, 12, at_start=7), "8-10", id="restore-and-new-writes"),
+        pytest.param(running(P, 60, 5, 2, 12), "", id="only-the-file-shows-it"),
+        pytest.param(running(P, 60, 160, 1, 1), "2-10", id="reset"),
+    ],
+)
+def test_rewind_of_a_primary_is_recorded(after: Instance, lost: str | None) -> None:
+    topology = topology_of(running(P, 0, 100, 2, 10), running(R1, 0, 100, 2, 10))
+    topology.apply(result(after, at_s=60))
+    rewind = topology.instances[after.key].rewind
+    assert (None if rewind is None else rewind.gtid_set.partition(":")[2]) == lost
+
+
+def test_successor_inherits_the_usual_acknowledgements() -> None:
+    in_force = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=2, clients=2)
+    topology = topology_of(replace(P, read_only=False, semi_sync=in_force), R1)
+    topology.apply(result(instance("r1"), at_s=10))
+    assert topology.instances[R1.key].usual_acknowledgement_count == 2

@@ -23,7 +23,8 @@ from services.recovery.core.model.recovery import Acknowledgement, Record, Recov
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, Problem, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.server import GreyState, WriteProbeState
 from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, key, primary, replica, snapshot
 
 SECOND: Final = timedelta(seconds=1)
@@ -127,10 +128,12 @@ CHANGES = [
     pytest.param(replica("a", 110, executed=105), True, id="its applier goes on"),
     pytest.param(replace(A, reading=UNREADABLE), True, id="it does not respond any more"),
     pytest.param(replace(A, promotion_rule=PromotionRule.MUST_NOT), True, id="another rule"),
-    pytest.param(replace(A, problems=(Problem.DISK_FULL,)), True, id="its disk is full"),
+    pytest.param(replace(A, grey=GreyState(WriteProbeState.DISK_FULL)), True, id="its disk is full"),
     pytest.param(replace(A, channels=(replace(A.channels[0], sql_errno=1062),)), True, id="its applier failed"),
     pytest.param(replace(A, reading=replace(READ, latency=SECOND)), False, id="a later reading"),
-    pytest.param(replace(A, problems=(Problem.REPLICATION_LAG,)), False, id="it lags, as all do now"),
+    pytest.param(
+        replace(A, channels=(replace(A.channels[0], lag=timedelta(hours=1)),)), False, id="it lags, as all do now"
+    ),
 ]
 
 

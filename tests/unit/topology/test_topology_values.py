@@ -34,10 +34,11 @@ from services.shared.topology.instance import (
     Downtime,
     Instance,
     Maintenance,
-    Problem,
     PromotionRule,
     ReportedReplica,
+    Rewind,
     Tag,
+    UnreadEndpoint,
 )
 from services.shared.topology.key import IMPOSSIBLE_HOST, InstanceKey
 from services.shared.topology.reading import (
@@ -291,7 +292,13 @@ FULL = Instance(
         (ReadingGap("replicas", 1227, "denied", "GRANT REPLICATION SLAVE ON *.* TO primacy"),),
         outdated=True,
     ),
-    problems=(Problem.ERRANT_GTID, Problem.SEEN_TWICE),
+    shares_uuid=True,
+    moved=True,
+    restart_gtid_set="0-1-4",
+    rewind=Rewind(datetime(2026, 1, 1, tzinfo=UTC), "0-1-5-7", reused=True),
+    usual_acknowledgement_count=1,
+    unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
+    resolves_elsewhere=True,
     downtime=Downtime("me", "upgrade", NOW),
     group=GroupState(
         "g",
@@ -382,7 +389,7 @@ def test_instance_survives_its_message(instance: Instance) -> None:
     assert instance_from_proto(message) == instance
 
 
-CLUSTER = Cluster("c", "shop", KEY, 1, 1, 4, "shop.example", ("store",), True, "g", 1)
+CLUSTER = Cluster("c", "shop", KEY, 1, 4, "shop.example", ("store",), True, "g", 1)
 
 
 def unset_fields(message: Message) -> set[str]:
@@ -410,7 +417,6 @@ def test_full_example_sets_every_field() -> None:
 @pytest.mark.parametrize(
     ("field", "values"),
     [
-        pytest.param("problems", [replace(FULL, problems=(one,)) for one in Problem], id="problem"),
         pytest.param(
             "reading", [replace(FULL, reading=Reading(failure_kind=one)) for one in FailureKind], id="failure"
         ),
@@ -446,7 +452,6 @@ def test_every_word_of_an_enum_survives_its_message(field: str, values: list[Ins
 @pytest.mark.parametrize(
     ("enum", "words"),
     [
-        pytest.param(pb.Problem, len(Problem), id="problem"),
         pytest.param(pb.FailureKind, len(FailureKind), id="failure"),
         pytest.param(pb.GroupMemberState, len(GroupMemberState) - 1, id="member"),
         pytest.param(pb.GroupMemberRole, len(GroupMemberRole) - 1, id="role"),
@@ -461,14 +466,12 @@ def test_contract_has_no_word_without_a_value(enum: EnumTypeWrapper, words: int)
 
 def test_word_of_a_newer_contract_is_unknown() -> None:
     message = pb.Instance(
-        problems=[99],  # type: ignore[list-item]
         reading=pb.Reading(failure_kind=99),  # type: ignore[arg-type]
         group=pb.GroupState(state=99, role=99),  # type: ignore[arg-type]
         grey=pb.GreyState(write_state=99),  # type: ignore[arg-type]
         suspicion=pb.Suspicion(cause=99, evidence=[pb.Evidence(kind=99)]),  # type: ignore[arg-type]
     )
     known = instance_from_proto(message)
-    assert known.problems == ()
     assert known.reading.failure_kind is None
     assert known.group is not None
     assert (known.group.state, known.group.role) == (GroupMemberState.UNKNOWN, GroupMemberRole.UNKNOWN)

@@ -45,7 +45,7 @@ from services.recovery.core.situation import silence
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, Problem, PromotionRule
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -55,10 +55,6 @@ LAST_RESORT: Final = frozenset(
 """Refusals that only protect the other replicas: a primary without replicas is better than no primary."""
 IF_WANTED: Final = frozenset({Refusal.MULTI_SOURCE})
 """Refusals that only an operator can override, if no other replica is left: replication from other sources stops."""
-
-
-_HINDERED: Final = frozenset({Problem.DISK_FULL, Problem.WRITE_BLOCKED})
-"""A server with one of these problems could not apply changes, and would not be writable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,9 +201,7 @@ def _order(replica: Instance, field: Field) -> tuple[object, ...]:
         delayed and field.policy.loss_rule is LossRule.AVAILABILITY_FIRST,
         (behind is None, behind or 0),
         field.stranded_count(replica),
-        delayed
-        or needs_long_to_apply(replica, field.failed.key, field.policy)
-        or not _HINDERED.isdisjoint(replica.problems),
+        delayed or needs_long_to_apply(replica, field.failed.key, field.policy) or replica.fails_writes,
         not replica.log_replica_updates,
         (not version, version),
         binlog_format_rank(replica),

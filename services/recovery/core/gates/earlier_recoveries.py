@@ -27,7 +27,7 @@ from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -149,7 +149,6 @@ _IN_A_ROW: Final = 3 * LONGEST_PAUSE
 """Failures that are further apart than this belong to different incidents."""
 _SETTLED: Final = timedelta(seconds=5)
 """After this time every replica has been read again, so its state is no longer an effect of the attempt itself."""
-_OBSTACLES: Final = frozenset({Problem.DISK_FULL, Problem.WRITE_BLOCKED, Problem.CONNECTIONS_EXHAUSTED})
 
 Conditions = tuple[object, ...]
 """All known conditions that may have caused a failure, compared as a whole."""
@@ -274,7 +273,7 @@ def conditions_of(replicas: Iterable[Instance], policy: Sequence[str]) -> Condit
 
 def _condition_of(replica: Instance) -> Conditions:
     errors = tuple(channel.sql_errno for channel in replica.channels)
-    problems = _OBSTACLES.intersection(replica.problems)
+    problems = replica.fails_writes, bool(replica.grey and replica.grey.saturated)
     rule, downtimed = replica.promotion_rule, replica.downtime is not None
     return replica.key, replica.reading.last_check_valid, errors, problems, rule, downtimed, _applied(replica)
 

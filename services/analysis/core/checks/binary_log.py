@@ -1,4 +1,4 @@
-"""Rules about the binary log, GTIDs, semi-synchronous replication, and replication groups."""
+"""Rules about the binary log, GTIDs, and semi-synchronous replication."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Final
 
-from services.discovery.core.preflight.model import Fault, PreflightSeverity, Subject, Undecided, Verdict
-from services.discovery.core.preflight.rule import (
-    VARIABLES,
-    PreflightRule,
+from services.analysis.core.checks.model import Fault, Impact, Problem, Subject, Undecided, Verdict
+from services.analysis.core.checks.variables import (
     Setting,
     Wanted,
     among,
@@ -18,7 +16,7 @@ from services.discovery.core.preflight.rule import (
     set_variable,
     unlocked,
 )
-from services.shared.topology.server import GroupMemberState
+from services.shared.mysql.inspection import VARIABLES
 
 _DAY_S: Final = 86_400
 _GTID_STEPS: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
@@ -64,63 +62,63 @@ def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Ve
 
 
 BINARY_LOG_RULES: Final = (
-    PreflightRule(
-        "log_bin",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "log-bin",
+        Impact.BREAKS,
         "no server can replicate from one without a binary log: it cannot be promoted",
         Wanted(("log_bin",), is_on, "binlog", Setting.FILE),
     ),
-    PreflightRule(
-        "log_replica_updates",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "log-replica-updates",
+        Impact.BREAKS,
         "its binary log lacks replicated transactions, so no server could replicate from it: it cannot be promoted",
         Wanted(("log_replica_updates", "log_slave_updates"), is_on, "ON", Setting.RESTART),
     ),
-    PreflightRule(
-        "gtid_mode",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "gtid-mode",
+        Impact.BREAKS,
         "without GTIDs a replica cannot find its position on another source",
         _gtid_mode,
     ),
-    PreflightRule(
-        "enforce_gtid_consistency",
-        PreflightSeverity.WARNING,
+    Problem(
+        "enforce-gtid-consistency",
+        Impact.SLOWS,
         "statements that are unsafe with GTIDs are accepted, and break replicas or the change to GTIDs",
         Wanted(("enforce_gtid_consistency",), is_on, "ON"),
     ),
-    PreflightRule(
-        "gtid_strict_mode",
-        PreflightSeverity.WARNING,
+    Problem(
+        "gtid-strict-mode",
+        Impact.SLOWS,
         "missing or out-of-order transactions are accepted without an error after a promotion: data diverges",
         Wanted(("gtid_strict_mode",), is_on, "ON"),
     ),
-    PreflightRule(
-        "binlog_format",
-        PreflightSeverity.WARNING,
+    Problem(
+        "binlog-format",
+        Impact.SLOWS,
         "statements may have a different effect on a replica: the promoted server has different data",
         Wanted(("binlog_format",), among("ROW"), "ROW"),
     ),
-    PreflightRule(
-        "sync_binlog",
-        PreflightSeverity.WARNING,
+    Problem(
+        "sync-binlog",
+        Impact.SLOWS,
         "after a crash of the host, its binary log may lack committed transactions",
         Wanted(("sync_binlog",), is_number(lambda value: value == 1), "1"),
     ),
-    PreflightRule(
-        "flush_log_at_commit",
-        PreflightSeverity.WARNING,
+    Problem(
+        "flush-log-at-commit",
+        Impact.SLOWS,
         "after a crash of the host, it may lack committed transactions that its replicas have",
         Wanted(("innodb_flush_log_at_trx_commit",), is_number(lambda value: value == 1), "1"),
     ),
-    PreflightRule(
-        "binlog_expiry",
-        PreflightSeverity.WARNING,
+    Problem(
+        "binlog-expiry",
+        Impact.SLOWS,
         "if a server was down for longer, the transactions that it lacks are purged, and it must be rebuilt",
         _kept_for(lambda seconds: seconds == 0 or seconds >= _DAY_S, "less than a day"),
     ),
-    PreflightRule(
-        "binlog_without_expiry",
-        PreflightSeverity.NOTE,
+    Problem(
+        "binlog-without-expiry",
+        Impact.NOTE,
         "a full disk stops all writes and makes a failover difficult",
         _kept_for(bool, "they are kept until the disk is full"),
     ),
@@ -187,23 +185,10 @@ def _enough_replicas(subject: Subject) -> Verdict:
         fix = set_variable(subject.dialect, _name(subject, "source_wait_for_replica_count"), str(enough))
     if len(able) < wanted:
         problem = f"commits wait for {wanted} replicas, and {len(able)} acknowledge"
-        return Fault(problem, *fix, severity=PreflightSeverity.CRITICAL)
+        return Fault(problem, *fix, severity=Impact.BREAKS)
     if len(able) == wanted:
         return Fault(f"commits wait for {wanted} replicas, {len(able)} acknowledge, and one of them is promoted", *fix)
     return None
-
-
-def _clients(subject: Subject) -> Verdict:
-    state = subject.instance.semi_sync
-    if not subject.is_primary or not state.source_enabled:
-        return None
-    if state.source_status is None:
-        return Undecided("whether it waits for acknowledgements was not read")
-    if state.source_status:
-        return None
-    return Fault(
-        "it is enabled, but commits do not wait", remedy="find out why replicas do not acknowledge: primacy topology"
-    )
 
 
 def _timeout(subject: Subject) -> Verdict:
@@ -217,7 +202,7 @@ def _timeout(subject: Subject) -> Verdict:
     statements, remedy = set_variable(
         subject.dialect, _name(subject, "source_timeout"), str(int(LONG_ENOUGH.total_seconds() * 1000))
     )
-    severity = PreflightSeverity.WARNING if state.timeout < _SHORTEST else None
+    severity = Impact.SLOWS if state.timeout < _SHORTEST else None
     return Fault(f"commits wait for {state.timeout.total_seconds():g} s at most", statements, remedy, severity)
 
 
@@ -234,73 +219,35 @@ def _wait_point(subject: Subject) -> Verdict:
 
 
 SEMI_SYNC_RULES: Final = (
-    PreflightRule(
-        "semi_sync_unused",
-        PreflightSeverity.NOTE,
+    Problem(
+        "semi-sync-unused",
+        Impact.NOTE,
         "after a failover, it cannot be proven that no acknowledged transaction was lost",
         _unused,
     ),
-    PreflightRule(
-        "semi_sync_plugins",
-        PreflightSeverity.WARNING,
+    Problem(
+        "semi-sync-plugins",
+        Impact.SLOWS,
         "after a failover it cannot wait for acknowledgements, or send them",
         _where_used(_plugins),
     ),
-    PreflightRule(
-        "semi_sync_replica_count",
-        PreflightSeverity.WARNING,
+    Problem(
+        "semi-sync-replica-count",
+        Impact.SLOWS,
         "each commit waits for missing acknowledgements until its timeout",
         _where_used(_enough_replicas),
     ),
-    PreflightRule(
-        "semi_sync_status",
-        PreflightSeverity.WARNING,
-        "it has fallen back to asynchronous replication: transactions that it commits now may be lost in a failover",
-        _where_used(_clients),
-    ),
-    PreflightRule(
-        "semi_sync_timeout",
-        PreflightSeverity.NOTE,
+    Problem(
+        "semi-sync-timeout",
+        Impact.NOTE,
         "if no replica acknowledges within this time, commits no longer wait, and their transactions may be lost in a"
         " failover; a longer time makes applications wait instead",
         _where_used(_timeout),
     ),
-    PreflightRule(
-        "semi_sync_wait_point",
-        PreflightSeverity.WARNING,
+    Problem(
+        "semi-sync-wait-point",
+        Impact.SLOWS,
         "other sessions can read a transaction before a replica has it, and a failover may lose it",
         _where_used(_wait_point),
-    ),
-)
-
-
-_SPARE: Final = 3
-"""Minimum number of online members of which one can fail without the loss of the majority."""
-
-
-def _members(subject: Subject) -> Verdict:
-    """Reported only for the primary, because its view of the group is authoritative."""
-    group = subject.instance.group
-    if group is None or not subject.is_primary:
-        return None
-    absent = [
-        f"{member.key} is {member.state.value}"
-        for member in group.members
-        if member.state is not GroupMemberState.ONLINE
-    ]
-    online = len(group.members) - len(absent)
-    if online >= _SPARE and not absent:
-        return None
-    words = "; ".join((f"{online} members are online", *absent))
-    severity = PreflightSeverity.WARNING if online >= _SPARE else None
-    return Fault(words, remedy="start or add members: a group needs three to lose one", severity=severity)
-
-
-GROUP_RULES: Final = (
-    PreflightRule(
-        "group_members",
-        PreflightSeverity.CRITICAL,
-        "a group can elect a primary only with a majority of its members",
-        _members,
     ),
 )

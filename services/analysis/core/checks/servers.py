@@ -9,27 +9,24 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from services.discovery.core.preflight.model import (
+from services.analysis.core.checks.model import (
     Account,
     Fault,
+    Impact,
     PreflightReading,
-    PreflightSeverity,
+    Problem,
     Subject,
     Undecided,
     Verdict,
 )
-from services.discovery.core.preflight.rule import (
-    EXEMPT,
-    GRANTS,
-    ORIGINS,
-    USERS,
-    PreflightRule,
+from services.analysis.core.checks.variables import (
     Setting,
     Wanted,
     is_on,
     set_variable,
     unlogged,
 )
+from services.shared.mysql.inspection import EXEMPT, GRANTS, ORIGINS, USERS
 from services.shared.mysql.privileges import (
     READER_TASKS,
     RECOVERY_TASKS,
@@ -39,28 +36,17 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
-from services.shared.topology.instance import Instance
-from services.shared.topology.sources import unfit_because
 
 _COMPILED: Final = ("compiled", "compile-time")
 
 
-def _no_primary(subject: Subject) -> Verdict:
-    """Reported only once, for the first server."""
-    if subject.cluster.primary is not None or subject.server is not subject.cluster.servers[0]:
-        return None
-    return Fault("its cluster has no primary, or more than one", remedy="primacy topology shows the replication tree")
-
-
-def _same_as(value_of: Callable[[Instance], object], subject: Subject) -> list[str]:
-    own = value_of(subject.instance)
-    others = (server.instance for server in subject.cluster.servers if server is not subject.server)
-    return [str(other.key) for other in others if value_of(other) == own]
-
-
 def _server_id(subject: Subject) -> Verdict:
     number = subject.instance.server_id
-    same = _same_as(lambda instance: instance.server_id, subject)
+    same = [
+        str(other.key)
+        for other in subject.cluster.servers
+        if other is not subject.server and other.instance.server_id == number
+    ]
     if not number:
         return Fault("server_id = 0", *_other_id(subject))
     # Change neither the primary nor all servers with the same id.
@@ -82,31 +68,19 @@ def _other_id(subject: Subject) -> tuple[tuple[str, ...], str]:
     return (*statements, *again), remedy
 
 
-def _server_uuid(subject: Subject) -> Verdict:
-    if not subject.instance.server_uuid:
-        return Undecided("its server UUID was not read")
-    same = _same_as(lambda instance: instance.server_uuid, subject)
-    if not same:
-        return None
-    return Fault(
-        f"its server UUID is {subject.instance.server_uuid}, as is that of {', '.join(same)}",
-        remedy="if it is a copy: stop it, remove auto.cnf, start it;"
-        f" if it is the same server: primacy forget {subject.server.key}",
-    )
-
-
-def _read_only(subject: Subject) -> Verdict:
+def _super_read_only(subject: Subject) -> Verdict:
     instance = subject.instance
     if not subject.is_replica or instance.co_primary:
         return None
     if instance.read_only is None:
         return Undecided("read_only was not read")
-    statements = (str(subject.dialect.set_read_only(True)),)
-    if not instance.read_only:
-        return Fault("read_only = OFF on a replica", statements)
-    if instance.super_read_only is False:
-        return Fault("super_read_only = OFF on a replica", statements, severity=PreflightSeverity.WARNING)
+    if instance.read_only and instance.super_read_only is False:
+        return Fault("super_read_only = OFF on a replica", set_read_only(subject))
     return None
+
+
+def set_read_only(subject: Subject) -> tuple[str, ...]:
+    return (str(subject.dialect.set_read_only(True)),)
 
 
 def _read_only_at_start(subject: Subject) -> Verdict:
@@ -161,73 +135,47 @@ def _flavors(subject: Subject) -> Verdict:
     return Fault("its flavor differs from that of the primary", remedy="set the promotion rule must_not")
 
 
-def _errant(subject: Subject) -> Verdict:
-    if subject.instance.errant_gtid_set:
-        return Fault(
-            f"its sources never had {subject.instance.errant_gtid_set}",
-            remedy="rebuild it, or commit empty transactions with these ids on the primary",
-        )
+def errant_unknown(subject: Subject) -> Verdict:
     why = subject.instance.errant_gtid_unknown_reason
     return Undecided(why) if why and subject.is_replica else None
 
 
-def _fit_replica(subject: Subject) -> Verdict:
-    if not subject.is_primary or subject.instance.group is not None:
-        return None
-    replicas = subject.replicas
-    if any(not unfit_because(replica) for replica in replicas):
-        return None
-    if not replicas:
-        return Fault("no server that could be read replicates from it", remedy="add a replica")
-    words = "; ".join(f"{replica.key}: {', '.join(unfit_because(replica))}" for replica in replicas)
-    return Fault(f"no replica may be promoted: {words}", remedy="repair or add a replica")
+def _alone(subject: Subject) -> Verdict:
+    """A single server may be intended, so it has no finding."""
+    alone = subject.is_primary and len(subject.cluster.servers) == 1
+    return Fault("no server that could be read replicates from it", remedy="add a replica") if alone else None
 
 
 IDENTITY_RULES: Final = (
-    PreflightRule("one_primary", PreflightSeverity.CRITICAL, "it is unknown which server to replace", _no_primary),
-    PreflightRule("fit_replica", PreflightSeverity.CRITICAL, "no server can take over", _fit_replica),
-    PreflightRule(
-        "server_id",
-        PreflightSeverity.CRITICAL,
+    Problem("no-replica", Impact.BREAKS, "no server can take over", _alone),
+    Problem(
+        "server-id",
+        Impact.BREAKS,
         "a replica skips events with its own server id, and a source treats two replicas with the same id as one",
         _server_id,
     ),
-    PreflightRule(
-        "server_uuid",
-        PreflightSeverity.CRITICAL,
-        "a source disconnects a replica when another one with the same UUID connects; the GTIDs of both are mixed up",
-        _server_uuid,
+    Problem(
+        "super-read-only",
+        Impact.SLOWS,
+        "writes of administrators exist only there: it cannot be promoted, or these writes are lost",
+        _super_read_only,
     ),
-    PreflightRule(
-        "read_only",
-        PreflightSeverity.CRITICAL,
-        "writes to it exist only there: it cannot be promoted, or these writes are lost",
-        _read_only,
-    ),
-    PreflightRule(
-        "read_only_at_start",
-        PreflightSeverity.WARNING,
+    Problem(
+        "read-only-at-start",
+        Impact.SLOWS,
         "if it returns after a failover, it accepts writes before they can be prevented",
         _read_only_at_start,
     ),
-    PreflightRule(
-        "errant_transactions",
-        PreflightSeverity.CRITICAL,
-        "it is not promoted, and may be unable to replicate from another",
-        _errant,
-    ),
-    PreflightRule(
+    Problem(
         "version",
-        PreflightSeverity.WARNING,
+        Impact.SLOWS,
         "if it is promoted, servers with an older version cannot replicate from it",
         _versions,
     ),
-    PreflightRule(
-        "flavor", PreflightSeverity.CRITICAL, "its GTIDs cannot be compared: it cannot be promoted", _flavors
-    ),
-    PreflightRule(
-        "report_host",
-        PreflightSeverity.NOTE,
+    Problem("flavor", Impact.BREAKS, "its GTIDs cannot be compared: it cannot be promoted", _flavors),
+    Problem(
+        "report-host",
+        Impact.NOTE,
         "it is located by the address of its connection, not by its name, which fails with network address translation",
         Wanted(("report_host",), bool, "<its name>", Setting.FILE, lambda subject: subject.is_replica),
     ),
@@ -348,39 +296,39 @@ def _unfenced_accounts(subject: Subject) -> Verdict:
 
 
 ACCOUNT_RULES: Final = (
-    PreflightRule(
-        "unfenced_accounts",
-        PreflightSeverity.WARNING,
+    Problem(
+        "unfenced-accounts",
+        Impact.SLOWS,
         "these accounts can write to a former primary that is read-only, and their writes are lost",
         _unfenced_accounts,
     ),
-    PreflightRule(
-        "recovery_grants",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "recovery-grants",
+        Impact.BREAKS,
         "a recovery stops at the first statement that it is not permitted to run",
         _grants(_of_recoveries, RECOVERY_TASKS),
     ),
-    PreflightRule(
-        "probe_grants",
-        PreflightSeverity.WARNING,
+    Problem(
+        "probe-grants",
+        Impact.SLOWS,
         "data that probes cannot read is missing when a failure is analysed, or the server cannot be read at all",
         _grants(_of_probes, READER_TASKS),
     ),
-    PreflightRule(
-        "gtid_tag_grant",
-        PreflightSeverity.WARNING,
+    Problem(
+        "gtid-tag-grant",
+        Impact.SLOWS,
         "errant transactions with tagged GTIDs cannot be injected, not even by a rejoin",
         _tag_grant,
     ),
-    PreflightRule(
-        "replication_accounts",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "replication-accounts",
+        Impact.BREAKS,
         "if this server is promoted, the others cannot connect to it as replicas",
         _replication_accounts,
     ),
-    PreflightRule(
-        "rejoin_account",
-        PreflightSeverity.WARNING,
+    Problem(
+        "rejoin-account",
+        Impact.SLOWS,
         "a former primary without an account cannot replicate from the new one",
         _rejoin_account,
     ),

@@ -1,4 +1,4 @@
-"""Checks for problems of a server, a cluster or a data centre that have no recovery, as an ordered table.
+"""Checks for problems of a server, a cluster or a data centre that have no recovery.
 
 An unknown value never causes a notice. Each problem is reported once: if a replica receives nothing because its source
 is dead, only the source is reported. Rules evaluate each server separately; with the common cause, a lost data centre,
@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.core.kinds import FindingKind, NoticeKind
-from services.analysis.core.losses import errant_transactions, lost_transactions, rewound_primaries, start_afresh
+from services.analysis.core.checks.losses import start_afresh
+from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
-from services.analysis.core.view import Check, ClusterView, Seen, TopologyView, names_of
+from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance, Problem
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.server import Flavor, GroupMemberState, GroupState
@@ -50,13 +50,6 @@ OURS: Final = {
 }
 """Probe failures that do not show whether the server is dead, with cause and remedy."""
 
-IMPAIRED: Final = {
-    Problem.WRITE_BLOCKED: "a write does not complete",
-    Problem.DISK_FULL: "a disk is full, or read-only",
-    Problem.CONNECTIONS_EXHAUSTED: "almost all connections are in use",
-    Problem.LATENCY_RISING: "its response time has risen sharply",
-}
-
 
 _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 """Probe failures of a server that does respond, such as one in offline mode."""
@@ -68,7 +61,7 @@ def _answer(instance: Instance, name: str = "it") -> str:
     return f"{description} ({error})" if error else description
 
 
-def _no_writer(view: ClusterView) -> Iterator[Seen]:
+def no_writer(view: ClusterView) -> Iterator[Seen]:
     """Report a cluster without a writable primary, unless it never had one, such as a new single server."""
     context = view.context.judged
     if any(instance.leads and context.get(instance.key) is not _LOCKED for instance in view.in_order()):
@@ -126,7 +119,7 @@ def _without_majority(member: Instance, group: GroupState) -> tuple[str, str]:
     )
 
 
-def _several_primaries(view: ClusterView) -> Iterator[Seen]:
+def several_primaries(view: ClusterView) -> Iterator[Seen]:
     primaries = [instance for instance in view.in_order() if instance.leads and not instance.co_primary]
     single = [primary for primary in primaries if primary.group is None or primary.group.single_primary is not False]
     if len(primaries) < 2 or not single:
@@ -140,7 +133,7 @@ def _several_primaries(view: ClusterView) -> Iterator[Seen]:
             yield Seen(primary.key, f"these servers accept writes at the same time: {names}{published}", remedy)
 
 
-def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
+def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
     """Report writers besides the published primary; a replica that only lacks `read_only` is not one."""
     primary = view.primary
     if primary is None or view.cluster.epoch == 0:
@@ -161,7 +154,7 @@ def _unpublished_writers(view: ClusterView) -> Iterator[Seen]:
             yield Seen(server.key, f"it is writable and does not replicate, but {published}", remedy)
 
 
-def _down(view: ClusterView) -> Iterator[Seen]:
+def down(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
         if not instance.reading.has_failed or instance.reading.failure_kind in OURS:
             continue
@@ -187,7 +180,7 @@ def _was_replaced(instance: Instance, view: ClusterView) -> bool:
     return not instance.sources and view.cluster.primary not in (None, instance.key)
 
 
-def _refused(view: ClusterView) -> Iterator[Seen]:
+def refused(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
         reason = OURS.get(instance.reading.failure_kind) if instance.reading.failure_kind is not None else None
         if reason is not None and not instance.reading.last_check_valid:
@@ -195,7 +188,7 @@ def _refused(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, description, f"{reason[1]}; until then a live server may be treated as dead")
 
 
-def _unmonitored(view: ClusterView) -> Iterator[Seen]:
+def unmonitored(view: ClusterView) -> Iterator[Seen]:
     """Report the replicas and group members that a server names, and that are not known under any endpoint."""
     known_ids = {0, *(server.server_id for server in (*view.in_order(), *view.context.guests))}
     for server in view.in_order():
@@ -219,12 +212,12 @@ def _unmonitored(view: ClusterView) -> Iterator[Seen]:
                 server.key,
                 f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"
                 + (f" ({why})" if why else ""),
-                f"`primacy discover {missing[0]}`, or with an address that reaches it, and correct its report_host;"
-                " if it is not a server, add it to PRIMACY_DISCOVERY_IGNORE_REPLICAS",
+                f"if it is your server: `primacy discover {missing[0]}`, or with an address that reaches it, and"
+                " correct its report_host; if it is a tool, add it to PRIMACY_DISCOVERY_IGNORE_REPLICAS",
             )
 
 
-def _not_online(view: ClusterView) -> Iterator[Seen]:
+def not_online(view: ClusterView) -> Iterator[Seen]:
     for member in view.in_order():
         group = member.group
         if group is None or member.sources or not member.reading.last_check_valid:
@@ -241,7 +234,7 @@ def required_acknowledgements(primary: Instance) -> int:
     return max(configured, primary.usual_acknowledgement_count)
 
 
-def _less_durable(view: ClusterView) -> Iterator[Seen]:
+def less_durable(view: ClusterView) -> Iterator[Seen]:
     for primary in view.writers:
         state, required = primary.semi_sync, required_acknowledgements(primary)
         count = state.acknowledgement_count
@@ -256,9 +249,16 @@ def _less_durable(view: ClusterView) -> Iterator[Seen]:
         yield Seen(primary.key, f"{required} of its replicas should acknowledge each commit, but {cause}", remedy)
 
 
-def _impaired(view: ClusterView) -> Iterator[Seen]:
+def impaired(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
-        words = [IMPAIRED[problem] for problem in instance.problems if problem in IMPAIRED]
+        if (grey := instance.grey) is None:
+            continue
+        signs = {
+            f"its write probe fails: {grey.write_state.value.replace('_', ' ')}": instance.fails_writes,
+            "almost all connections are in use": grey.saturated,
+            "its response time has risen sharply": grey.recent_latency is not None,
+        }
+        words = [text for text, holds in signs.items() if holds]
         if words:
             switchover = f"`primacy switchover {instance.key}`, while it still responds"
             remedy = switchover if instance.key == view.cluster.primary else "check its disks, locks and connections"
@@ -276,7 +276,7 @@ def _error(channel: ReplicationChannel) -> tuple[int, str, str]:
     return 0, "", ""
 
 
-def _broken(view: ClusterView) -> Iterator[Seen]:
+def broken(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         number, text, thread = _error(channel)
         if not number:
@@ -290,7 +290,7 @@ def _broken(view: ClusterView) -> Iterator[Seen]:
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)
 
 
-def _not_receiving(view: ClusterView) -> Iterator[Seen]:
+def not_receiving(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         source = view.at(channel.source)
         if channel.io_state is ThreadState.ON or _error(channel)[0]:
@@ -309,14 +309,14 @@ def _not_receiving(view: ClusterView) -> Iterator[Seen]:
         yield Seen(replica.key, description, remedy)
 
 
-def _not_applying(view: ClusterView) -> Iterator[Seen]:
+def not_applying(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.OFF and not _error(channel)[0]:
             remedy = f"`primacy replication start {replica.key}`"
             yield Seen(replica.key, f"it receives from {channel.source}, and its SQL thread is stopped", remedy)
 
 
-def _stranded(view: ClusterView) -> Iterator[Seen]:
+def stranded(view: ClusterView) -> Iterator[Seen]:
     """Yield the replicas whose chain of sources does not reach the primary, unless their own threads are the cause."""
     primary = view.primary
     if primary is None or not primary.leads:
@@ -348,19 +348,19 @@ def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: C
     return Seen(replica.key, description, f"{first}`primacy rejoin {replica.key}`")
 
 
-def _lagging(view: ClusterView) -> Iterator[Seen]:
+def lagging(view: ClusterView) -> Iterator[Seen]:
     """Report replicas that are behind by their own account, or by their positions although their threads run."""
     remedy = "check SHOW PROCESSLIST there for a long transaction or a lock; or raise replica_parallel_workers"
     reported = set()
     for replica, channel in view.following:
         lag = lag_of(channel)
-        if lag is None or lag <= view.context.lag + channel.sql_delay or channel.sql_state is not ThreadState.ON:
+        if lag is None or not channel.lags(view.context.lag) or channel.sql_state is not ThreadState.ON:
             continue
         delay = f"; {_span(channel.sql_delay)} of this is its configured delay" if channel.sql_delay else ""
         reported.add(replica.key)
         yield Seen(replica.key, f"it is {_span(lag)} behind {channel.source}{delay}", remedy)
     for key, progress in view.context.progress.items():
-        if key in reported or (view.sources[key] and not view.instances[key].replicating):
+        if key in reported or key not in view.instances or (view.sources[key] and not view.instances[key].replicating):
             continue
         for source, link in progress.links.items():
             late = f"the transactions of {source} within {_span(view.context.lag)}, although it reports no problem"
@@ -374,7 +374,7 @@ def _span(span: timedelta) -> str:
     return f"{span.total_seconds():.0f} s"
 
 
-def _unprotected(view: ClusterView) -> Iterator[Seen]:
+def unprotected(view: ClusterView) -> Iterator[Seen]:
     """Report a primary without a promotable replica; a single server without replicas is assumed to be intended."""
     for primary in view.in_order():
         if not primary.leads or primary.key != view.cluster.primary or len(view.instances) < 2:
@@ -407,14 +407,14 @@ def _read_only_without_source(view: ClusterView) -> Iterator[tuple[Instance, boo
             yield instance, instance.server_uuid in former and not instance.channels
 
 
-def _can_rejoin(view: ClusterView) -> Iterator[Seen]:
+def can_rejoin(view: ClusterView) -> Iterator[Seen]:
     for instance, was_primary in _read_only_without_source(view):
         if was_primary and not view.only_on(instance):  # Errant transactions have their own notice.
             description = f"it was the primary before {view.cluster.primary} and has not replicated since then"
             yield Seen(instance.key, description, f"`primacy rejoin {instance.key}`")
 
 
-def _detached(view: ClusterView) -> Iterator[Seen]:
+def detached(view: ClusterView) -> Iterator[Seen]:
     for instance, was_primary in _read_only_without_source(view):
         if was_primary:
             continue
@@ -426,30 +426,7 @@ def _detached(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, "it has no source", f"`primacy rejoin {instance.key}`")
 
 
-_OWN_THREADS: Final = (_broken, _not_receiving, _not_applying)
-
-OUTAGES: Final[tuple[tuple[NoticeKind, Check], ...]] = (
-    (NoticeKind.NO_WRITABLE_PRIMARY, _no_writer),
-    (NoticeKind.TRANSACTIONS_LOST, lost_transactions),
-    (NoticeKind.PRIMARY_REWOUND, rewound_primaries),
-    (NoticeKind.SEVERAL_PRIMARIES, _several_primaries),
-    (NoticeKind.UNPUBLISHED_WRITER, _unpublished_writers),
-    (NoticeKind.SERVER_DOWN, _down),
-    (NoticeKind.PROBER_REFUSED, _refused),
-    (NoticeKind.SERVER_UNMONITORED, _unmonitored),
-    (NoticeKind.GROUP_MEMBER_NOT_ONLINE, _not_online),
-    (NoticeKind.GREY_FAILURE, _impaired),
-    (NoticeKind.REPLICA_BROKEN, _broken),
-    (NoticeKind.REPLICA_NOT_RECEIVING, _not_receiving),
-    (NoticeKind.REPLICA_NOT_APPLYING, _not_applying),
-    (NoticeKind.REPLICA_STRANDED, _stranded),
-    (NoticeKind.REPLICA_LAGS, _lagging),
-    (NoticeKind.NOT_PROTECTED, _unprotected),
-    (NoticeKind.ERRANT_TRANSACTIONS, errant_transactions),
-    (NoticeKind.CAN_REJOIN, _can_rejoin),
-    (NoticeKind.DETACHED, _detached),
-    (NoticeKind.DURABILITY_REDUCED, _less_durable),
-)
+_OWN_THREADS: Final = (broken, not_receiving, not_applying)
 
 
 _FEWEST: Final = 5

@@ -8,16 +8,20 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import pytest
+from primacy.analysis.v1.analysis_pb2 import PreflightResponse
 
-from services.discovery.core.preflight.model import Account, ClusterReading, PreflightReading, PreflightSeverity, Report
-from services.discovery.core.preflight.rule import queries
-from services.discovery.core.preflight.rules import RULES, report
+from services.analysis.core.checks.model import Account, ClusterReading, Impact, PreflightReading
+from services.analysis.core.checks.preflight import RULES, report
+from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.inspection import queries
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap
-from services.shared.topology.server import Flavor, GroupMember, GroupMemberState, GroupState, SemiSync
+from services.shared.topology.server import Flavor, SemiSync
+from services.shared.topology.snapshot import Cluster
 
 NOW: Final = datetime(2026, 1, 31, tzinfo=UTC)
 READ: Final = Reading(last_checked_time=NOW, last_seen_time=NOW, last_check_valid=True)
@@ -174,26 +178,37 @@ def grants(*rows: str) -> Change:
     return reading(probes=account, recoveries=account)
 
 
-def looked_at(flavor: Flavor, changes: Mapping[InstanceKey, Change], primary: InstanceKey | None = P) -> Report:
+def report_of(cluster: ClusterReading) -> PreflightResponse:
+    members = [server.instance for server in cluster.servers]
+    return report(cluster, ClusterView(Cluster("c", "c", cluster.primary), members, ClusterContext(NOW)))
+
+
+def looked_at(
+    flavor: Flavor, changes: Mapping[InstanceKey, Change], primary: InstanceKey | None = P
+) -> PreflightResponse:
     servers = tuple(changes.get(key, unchanged)(server(key, flavor)) for key in (P, R1, R2))
-    return report(ClusterReading(primary, servers, replication_user="repl"))
+    return report_of(ClusterReading(primary, servers, replication_user="repl"))
 
 
-def said(found: Report, check: str) -> list[tuple[str, PreflightSeverity, tuple[str, ...]]]:
-    return [(each.instance.host, each.severity, each.statements) for each in found.advice if each.check == check]
+def said(found: PreflightResponse, check: str) -> list[tuple[str, Impact, tuple[str, ...]]]:
+    return [
+        (each.endpoint.host, Impact(each.severity), tuple(each.statements))
+        for each in found.advice
+        if each.check == check
+    ]
 
 
 @pytest.mark.parametrize("flavor", list(Flavor))
 def test_of_a_healthy_cluster_nothing_is_said(flavor: Flavor) -> None:
     found = looked_at(flavor, {})
     assert [(each.check, each.problem) for each in found.advice] == []
-    assert found.undecided == ()
-    assert found.read == (P, R1, R2)
-    assert found.rule_count == len(RULES)
+    assert not found.undecided
+    assert tuple(map(key_from_proto, found.read)) == (P, R1, R2)
+    assert found.check_count == len(RULES)
 
 
 MY, MARIA = Flavor.MYSQL, Flavor.MARIADB
-CRITICAL, WARNING, NOTE = PreflightSeverity.CRITICAL, PreflightSeverity.WARNING, PreflightSeverity.NOTE
+CRITICAL, WARNING, NOTE = Impact.BREAKS, Impact.SLOWS, Impact.NOTE
 TIMERS: Final = (
     "STOP REPLICA IO_THREAD FOR CHANNEL ''",
     "CHANGE REPLICATION SOURCE TO SOURCE_HEARTBEAT_PERIOD = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 86400"
@@ -218,24 +233,24 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
 @pytest.mark.parametrize(
     ("flavor", "key", "change", "check", "severity", "statements"),
     [
-        pytest.param(MY, R1, variables(log_bin="OFF"), "log_bin", CRITICAL, (), id="no binary log"),
+        pytest.param(MY, R1, variables(log_bin="OFF"), "log-bin", CRITICAL, (), id="no binary log"),
         pytest.param(
             MY,
             R1,
             variables(log_replica_updates="OFF"),
-            "log_replica_updates",
+            "log-replica-updates",
             CRITICAL,
             ("SET PERSIST_ONLY log_replica_updates = ON",),
             id="replicated transactions are not logged",
         ),
         pytest.param(
-            MARIA, R1, variables(log_slave_updates="OFF"), "log_replica_updates", CRITICAL, (), id="nor on MariaDB"
+            MARIA, R1, variables(log_slave_updates="OFF"), "log-replica-updates", CRITICAL, (), id="nor on MariaDB"
         ),
         pytest.param(
             MY,
             R1,
             variables(gtid_mode="OFF_PERMISSIVE"),
-            "gtid_mode",
+            "gtid-mode",
             CRITICAL,
             (
                 "SET PERSIST enforce_gtid_consistency = ON",
@@ -248,7 +263,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             variables(enforce_gtid_consistency="WARN"),
-            "enforce_gtid_consistency",
+            "enforce-gtid-consistency",
             WARNING,
             persist("enforce_gtid_consistency", "ON"),
             id="GTID consistency",
@@ -257,7 +272,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             R1,
             variables(gtid_strict_mode="OFF"),
-            "gtid_strict_mode",
+            "gtid-strict-mode",
             WARNING,
             set_global("gtid_strict_mode", "ON"),
             id="strict mode",
@@ -266,19 +281,19 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             variables(binlog_format="MIXED"),
-            "binlog_format",
+            "binlog-format",
             WARNING,
             persist("binlog_format", "ROW"),
             id="format",
         ),
         pytest.param(
-            MARIA, P, variables(sync_binlog="0"), "sync_binlog", WARNING, set_global("sync_binlog", 1), id="sync_binlog"
+            MARIA, P, variables(sync_binlog="0"), "sync-binlog", WARNING, set_global("sync_binlog", 1), id="sync-binlog"
         ),
         pytest.param(
             MY,
             P,
             variables(innodb_flush_log_at_trx_commit="2"),
-            "flush_log_at_commit",
+            "flush-log-at-commit",
             WARNING,
             persist("innodb_flush_log_at_trx_commit", 1),
             id="redo log not flushed",
@@ -287,7 +302,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             variables(binlog_expire_logs_seconds="3600"),
-            "binlog_expiry",
+            "binlog-expiry",
             WARNING,
             persist("binlog_expire_logs_seconds", 604800),
             id="kept for an hour",
@@ -296,7 +311,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             P,
             variables(binlog_expire_logs_seconds="0"),
-            "binlog_without_expiry",
+            "binlog-without-expiry",
             NOTE,
             set_global("binlog_expire_logs_seconds", 604800),
             id="kept for ever",
@@ -305,7 +320,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             channels(heartbeat_period=timedelta(seconds=30)),
-            "heartbeat_period",
+            "heartbeat-period",
             WARNING,
             TIMERS,
             id="heartbeat",
@@ -314,7 +329,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             R1,
             channel_settings(connect_retry=timedelta(minutes=1)),
-            "connect_retry",
+            "connect-retry",
             WARNING,
             (
                 "STOP SLAVE ''",
@@ -327,7 +342,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             channel_settings(retry_count=10),
-            "connect_retry_count",
+            "connect-retry-count",
             WARNING,
             TIMERS,
             id="gives up",
@@ -336,7 +351,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             variables(replica_net_timeout="3600"),
-            "net_timeout",
+            "net-timeout",
             WARNING,
             persist("replica_net_timeout", 10),
             id="net timeout",
@@ -345,7 +360,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             R1,
             variables(slave_net_timeout="1"),
-            "net_timeout_below_heartbeat",
+            "net-timeout-below-heartbeat",
             WARNING,
             set_global("slave_net_timeout", 10),
             id="net timeout of a heartbeat",
@@ -354,7 +369,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             channels(gtid_positioning=False),
-            "gtid_positioning",
+            "gtid-positioning",
             CRITICAL,
             (
                 "STOP REPLICA FOR CHANNEL ''",
@@ -367,7 +382,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             channels(io_state=ThreadState.OFF),
-            "replication_running",
+            "replica-not-receiving",
             CRITICAL,
             ("START REPLICA FOR CHANNEL ''",),
             id="stopped",
@@ -376,7 +391,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             channels(sql_state=ThreadState.OFF, sql_errno=1062),
-            "replication_running",
+            "replica-broken",
             CRITICAL,
             (),
             id="stumbled",
@@ -385,18 +400,18 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             instance(channels=(channel(MY, source=R2, io_state=ThreadState.OFF),), channels_left_over=True),
-            "left_over_channel",
+            "left-over-channel",
             WARNING,
             ("STOP REPLICA FOR CHANNEL ''", "RESET REPLICA ALL FOR CHANNEL ''"),
             id="led by hand",
         ),
-        pytest.param(MY, R1, channels(lag=timedelta(minutes=5)), "replication_lag", WARNING, (), id="lags"),
-        pytest.param(MY, R1, channels(sql_delay=timedelta(hours=1)), "replication_delay", NOTE, (), id="delayed"),
+        pytest.param(MY, R1, channels(lag=timedelta(minutes=5)), "replica-lags", WARNING, (), id="lags"),
+        pytest.param(MY, R1, channels(sql_delay=timedelta(hours=1)), "replication-delay", NOTE, (), id="delayed"),
         pytest.param(
             MY,
             R1,
             channel_settings(filters=ReplicationFilters(ignore_databases=("tmp",))),
-            "replication_filters",
+            "replication-filters",
             WARNING,
             (),
             id="filters",
@@ -405,7 +420,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             variables(replica_parallel_workers="1"),
-            "parallel_workers",
+            "parallel-workers",
             NOTE,
             stopped("replica_parallel_workers", 4),
             id="one worker",
@@ -414,7 +429,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             variables(replica_preserve_commit_order="OFF"),
-            "preserve_commit_order",
+            "preserve-commit-order",
             WARNING,
             stopped("replica_preserve_commit_order", "ON"),
             id="commit order",
@@ -423,19 +438,19 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             variables(relay_log_recovery="OFF"),
-            "relay_log_recovery",
+            "relay-log-recovery",
             WARNING,
             ("SET PERSIST_ONLY relay_log_recovery = ON",),
             id="relay log",
         ),
         pytest.param(
-            MY, R1, variables(offline_mode="ON"), "offline_mode", CRITICAL, persist("offline_mode", "OFF"), id="offline"
+            MY, R1, variables(offline_mode="ON"), "offline-mode", CRITICAL, persist("offline_mode", "OFF"), id="offline"
         ),
         pytest.param(
             MARIA,
             R1,
             variables(event_scheduler="ON"),
-            "event_scheduler",
+            "event-scheduler",
             NOTE,
             set_global("event_scheduler", "OFF"),
             id="events",
@@ -444,7 +459,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             variables(max_connections="100"),
-            "max_connections",
+            "max-connections",
             WARNING,
             persist("max_connections", 500),
             id="connections",
@@ -453,7 +468,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             instance(server_id=1),
-            "server_id",
+            "server-id",
             CRITICAL,
             (
                 "SET PERSIST server_id = 5",
@@ -466,7 +481,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             instance(read_only=False, super_read_only=False),
-            "read_only",
+            "several-writable",
             CRITICAL,
             set_global("super_read_only", "ON"),
             id="writable",
@@ -475,7 +490,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             instance(super_read_only=False),
-            "read_only",
+            "super-read-only",
             WARNING,
             set_global("super_read_only", "ON"),
             id="writable for some",
@@ -484,7 +499,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             R1,
             instance(read_only=False),
-            "read_only",
+            "several-writable",
             CRITICAL,
             set_global("read_only", 1),
             id="writable MariaDB",
@@ -493,19 +508,27 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             reading(origins={"read_only": "COMPILED"}, persisted={}),
-            "read_only_at_start",
+            "read-only-at-start",
             WARNING,
             ("SET PERSIST_ONLY read_only = ON", "SET PERSIST_ONLY super_read_only = ON"),
             id="starts writable",
         ),
-        pytest.param(MY, R1, instance(errant_gtid_set="uuid-2:1"), "errant_transactions", CRITICAL, (), id="errant"),
+        pytest.param(
+            MY,
+            R1,
+            instance(errant_gtid_set="3e11fa47-71ca-11e1-9e33-c80aa9429562:1"),
+            "errant-transactions",
+            CRITICAL,
+            (),
+            id="errant",
+        ),
         pytest.param(MY, R1, instance(version="9.7.0"), "version", WARNING, (), id="newer than the others"),
-        pytest.param(MY, R1, variables(report_host=""), "report_host", NOTE, (), id="no report_host"),
+        pytest.param(MY, R1, variables(report_host=""), "report-host", NOTE, (), id="no report_host"),
         pytest.param(
             MY,
             R1,
             semi_sync(replica_enabled=None),
-            "semi_sync_plugins",
+            "semi-sync-plugins",
             WARNING,
             (
                 "SET GLOBAL super_read_only = OFF",
@@ -518,7 +541,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             semi_sync(wait_for_replica_count=2),
-            "semi_sync_replica_count",
+            "semi-sync-replica-count",
             WARNING,
             persist("rpl_semi_sync_source_wait_for_replica_count", 1),
             id="no acknowledgement to spare",
@@ -527,7 +550,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             semi_sync(wait_for_replica_count=3),
-            "semi_sync_replica_count",
+            "semi-sync-replica-count",
             CRITICAL,
             persist("rpl_semi_sync_source_wait_for_replica_count", 1),
             id="too few acknowledge",
@@ -536,7 +559,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             P,
             semi_sync(timeout=timedelta(seconds=10)),
-            "semi_sync_timeout",
+            "semi-sync-timeout",
             NOTE,
             set_global("rpl_semi_sync_source_timeout", 3600000),
             id="time-out",
@@ -545,17 +568,17 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             P,
             semi_sync(wait_point="AFTER_COMMIT"),
-            "semi_sync_wait_point",
+            "semi-sync-wait-point",
             WARNING,
             persist("rpl_semi_sync_source_wait_point", "AFTER_SYNC"),
             id="wait point",
         ),
-        pytest.param(MY, P, semi_sync(source_status=False), "semi_sync_status", WARNING, (), id="fell back"),
+        pytest.param(MY, P, semi_sync(source_status=False), "durability-reduced", WARNING, (), id="fell back"),
         pytest.param(
             MY,
             P,
             grants(GRANTS[MY][0]),
-            "recovery_grants",
+            "recovery-grants",
             CRITICAL,
             ("GRANT REPLICATION_SLAVE_ADMIN, SYSTEM_VARIABLES_ADMIN, CONNECTION_ADMIN ON *.* TO 'primacy'@'%'",),
             id="a recovery may not do its work",
@@ -564,7 +587,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MARIA,
             R1,
             grants("GRANT SELECT, PROCESS, EVENT ON *.* TO x"),
-            "probe_grants",
+            "probe-grants",
             WARNING,
             (
                 "SET SESSION sql_log_bin = 0",
@@ -574,7 +597,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             id="probes of one replica see too little",
         ),
         pytest.param(
-            MY, R1, reading(replication_users={}), "replication_accounts", CRITICAL, (), id="nobody could sign in"
+            MY, R1, reading(replication_users={}), "replication-accounts", CRITICAL, (), id="nobody could sign in"
         ),
     ],
 )
@@ -583,7 +606,7 @@ def test_what_is_wrong_is_named_with_what_fixes_it(
     key: InstanceKey,
     change: Change,
     check: str,
-    severity: PreflightSeverity,
+    severity: Impact,
     statements: tuple[str, ...],
 ) -> None:
     found = looked_at(flavor, {key: change})
@@ -593,20 +616,20 @@ def test_what_is_wrong_is_named_with_what_fixes_it(
 def test_who_lacks_a_grant_that_the_primary_lacks_too_gets_it_from_there() -> None:
     poor = grants(GRANTS[MY][0])
     found = looked_at(MY, {P: poor, R1: poor})
-    assert [(host, bool(statements)) for host, _, statements in said(found, "recovery_grants")] == [
+    assert [(host, bool(statements)) for host, _, statements in said(found, "recovery-grants")] == [
         ("p", True),
         ("r1", False),
     ]
 
 
-def test_same_server_uuid_is_said_of_both() -> None:
+def test_same_server_uuid_is_reported() -> None:
     found = looked_at(MY, {R1: instance(server_uuid="uuid-3")})
-    assert [host for host, _, _ in said(found, "server_uuid")] == ["r1", "r2"]
+    assert [host for host, _, _ in said(found, "seen-twice")] == ["r2"]
 
 
 def test_two_replicas_of_one_server_id_get_different_ones() -> None:
     found = looked_at(MY, {R1: instance(server_id=3)})
-    assert [statements[0] for _, _, statements in said(found, "server_id")] == [
+    assert [statements[0] for _, _, statements in said(found, "server-id")] == [
         "SET PERSIST server_id = 5",
         "SET PERSIST server_id = 6",
     ]
@@ -614,69 +637,51 @@ def test_two_replicas_of_one_server_id_get_different_ones() -> None:
 
 def test_without_a_fit_replica_nobody_can_take_over() -> None:
     unfit = instance(log_bin=False)
-    assert [host for host, _, _ in said(looked_at(MY, {R1: unfit, R2: unfit}), "fit_replica")] == ["p"]
-    assert said(looked_at(MY, {R1: unfit}), "fit_replica") == []
+    assert [host for host, _, _ in said(looked_at(MY, {R1: unfit, R2: unfit}), "not-protected")] == ["p"]
+    assert said(looked_at(MY, {R1: unfit}), "not-protected") == []
 
 
-@pytest.mark.parametrize(
-    ("states", "severity"),
-    [
-        pytest.param("OOO", None, id="one to spare"),
-        pytest.param("OOOU", WARNING, id="one of four is away"),
-        pytest.param("OOU", CRITICAL, id="the next one ends the majority"),
-        pytest.param("OO", CRITICAL, id="two are no group"),
-    ],
-)
-def test_a_group_needs_three_members_to_lose_one(states: str, severity: PreflightSeverity | None) -> None:
-    named = {"O": GroupMemberState.ONLINE, "U": GroupMemberState.UNREACHABLE}
-    members = tuple(
-        GroupMember(InstanceKey(f"m{number}", 3306), state=named[state]) for number, state in enumerate(states)
-    )
-    seen = GroupState("g", single_primary=True, state=GroupMemberState.ONLINE, members=members)
-    found = looked_at(MY, {P: instance(group=seen)})
-    assert [each for _, each, _ in said(found, "group_members")] == ([] if severity is None else [severity])
-
-
-def test_a_cluster_without_one_primary_is_said_once() -> None:
-    assert [severity for _, severity, _ in said(looked_at(MY, {}, primary=None), "one_primary")] == [CRITICAL]
+def test_a_cluster_without_a_writable_primary_is_said_once() -> None:
+    assert [
+        severity for _, severity, _ in said(looked_at(MY, {P: instance(read_only=True)}), "no-writable-primary")
+    ] == [CRITICAL]
 
 
 def test_a_cluster_without_semi_sync_proves_nothing() -> None:
     found = looked_at(MY, dict.fromkeys((P, R1, R2), instance(semi_sync=SemiSync())))
-    assert [each.check for each in found.advice if each.check.startswith("semi")] == ["semi_sync_unused"]
+    assert [each.check for each in found.advice if each.check.startswith("semi")] == ["semi-sync-unused"]
 
 
 @pytest.mark.parametrize(
     ("change", "checks"),
     [
         pytest.param(
-            reading(variables=None), {"log_bin", "gtid_mode", "sync_binlog", "relay_log_recovery"}, id="variables"
+            reading(variables=None), {"log-bin", "gtid-mode", "sync-binlog", "relay-log-recovery"}, id="variables"
         ),
-        pytest.param(reading(recoveries=Account()), {"recovery_grants"}, id="grants"),
+        pytest.param(reading(recoveries=Account()), {"recovery-grants"}, id="grants"),
         pytest.param(
-            grants("GRANT USAGE ON *.* TO x", "GRANT `r`@`%` TO x"), {"recovery_grants", "probe_grants"}, id="a role"
+            grants("GRANT USAGE ON *.* TO x", "GRANT `r`@`%` TO x"), {"recovery-grants", "probe-grants"}, id="a role"
         ),
-        pytest.param(reading(replication_users=None), {"replication_accounts"}, id="accounts"),
-        pytest.param(reading(origins={"read_only": "DYNAMIC"}), {"read_only_at_start"}, id="set by hand"),
-        pytest.param(channels(lag=None), {"replication_lag"}, id="lag"),
-        pytest.param(channels(heartbeat_period=None), {"heartbeat_period"}, id="heartbeat"),
+        pytest.param(reading(replication_users=None), {"replication-accounts"}, id="accounts"),
+        pytest.param(reading(origins={"read_only": "DYNAMIC"}), {"read-only-at-start"}, id="set by hand"),
+        pytest.param(channels(heartbeat_period=None), {"heartbeat-period"}, id="heartbeat"),
         pytest.param(
-            channels(settings=None), {"connect_retry", "connect_retry_count", "replication_filters"}, id="channel"
+            channels(settings=None), {"connect-retry", "connect-retry-count", "replication-filters"}, id="channel"
         ),
         pytest.param(
             instance(reading=replace(READ, gaps=(ReadingGap("semi_sync", 1142, "denied", ""),))),
-            {"semi_sync_plugins"},
+            {"semi-sync-plugins"},
             id="semi-sync",
         ),
-        pytest.param(instance(errant_gtid_unknown_reason="not read"), {"errant_transactions"}, id="errant"),
-        pytest.param(instance(read_only=None), {"read_only"}, id="read_only"),
+        pytest.param(instance(errant_gtid_unknown_reason="not read"), {"errant-transactions"}, id="errant"),
+        pytest.param(instance(read_only=None), {"super-read-only"}, id="read-only"),
     ],
 )
 def test_what_was_not_read_is_said_to_be_unknown_and_never_fine(change: Change, checks: set[str]) -> None:
     found = looked_at(MY, {R1: change})
-    assert checks <= {each.check for each in found.undecided if each.instance == R1}
-    assert all(each.why for each in found.undecided)
-    assert not checks & {each.check for each in found.advice if each.instance == R1}
+    assert checks <= {each.check for each in found.undecided if key_from_proto(each.endpoint) == R1}
+    assert all(each.reason for each in found.undecided)
+    assert not checks & {each.check for each in found.advice if key_from_proto(each.endpoint) == R1}
 
 
 def test_the_worst_comes_first() -> None:
@@ -701,7 +706,7 @@ def test_queries_leave_out_what_a_version_has_not() -> None:
 def test_missing_account_for_a_former_primary_is_said_where_no_other_server_shows_one() -> None:
     def found(flavor: Flavor, keys: Sequence[InstanceKey], user: str = "") -> list[InstanceKey]:
         cluster = ClusterReading(P, tuple(server(key, flavor) for key in keys), replication_user=user)
-        return [each.instance for each in report(cluster).advice if each.check == "rejoin_account"]
+        return [key_from_proto(each.endpoint) for each in report_of(cluster).advice if each.check == "rejoin-account"]
 
     assert found(MY, (P, R1)) == [P]
     assert found(MARIA, (P, R1, R2)) == [P]

@@ -1,4 +1,4 @@
-"""Runs preflights: reads all servers of a cluster and applies the rules, one preflight at a time."""
+"""Reads the variables and accounts of all servers of a cluster, one cluster at a time."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from primacy.discovery.v1 import discovery_pb2 as pb
+
 from services.discovery.app import DiscoveryApp
 from services.discovery.core.model import Answers
-from services.discovery.core.preflight.model import Account, ClusterReading, PreflightReading, Report
-from services.discovery.core.preflight.rule import (
+from services.discovery.ports import QueryRunner
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.inspection import (
     ACCOUNT,
     EXEMPT,
     GRANTS,
@@ -21,25 +24,24 @@ from services.discovery.core.preflight.rule import (
     select_hosts,
     show_grants,
 )
-from services.discovery.core.preflight.rules import report
-from services.discovery.ports import QueryRunner
-from services.shared.mysql.dialect import Dialect
 from services.shared.runtime.errors import InstanceUnknown
+from services.shared.topology.convert import cluster_to_proto, instance_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 Rows = Sequence[Mapping[str, Any]]
+Account = pb.Inspection.Account
 
 _HOSTS: Final = "hosts"
 
 
-class PreflightRunner:
+class Inspector:
     """Reads clusters for preflights."""
 
     def __init__(
         self, app: DiscoveryApp, queries: QueryRunner, recovery_user: str = "", replication_user: str = ""
     ) -> None:
-        """Create the runner of preflights.
+        """Create an inspector.
 
         Args:
             app: Provides the clusters, and probes their servers.
@@ -52,10 +54,10 @@ class PreflightRunner:
         self._recovery_user = recovery_user
         self._replication_user = replication_user
         self._turn = asyncio.Lock()
-        self._waiting: dict[str, asyncio.Task[Report]] = {}
+        self._waiting: dict[str, asyncio.Task[pb.InspectResponse]] = {}
 
-    async def inspect(self, cluster: str) -> Report:
-        """Read a cluster (id or exact alias) now, and return the problems that would break or slow its failover.
+    async def inspect(self, cluster: str) -> pb.InspectResponse:
+        """Read a cluster (id or exact alias) now.
 
         Waiting calls for a cluster share one result, because each preflight queries all servers over new connections.
 
@@ -68,7 +70,7 @@ class PreflightRunner:
             self._waiting[cluster_id] = asyncio.create_task(self._inspect(cluster_id))
         return await asyncio.shield(self._waiting[cluster_id])
 
-    async def _inspect(self, cluster: str) -> Report:
+    async def _inspect(self, cluster: str) -> pb.InspectResponse:
         async with self._turn:
             del self._waiting[cluster]
             probed = await asyncio.gather(*(self._probe(instance.key) for instance in self._app.instances(cluster)))
@@ -76,9 +78,12 @@ class PreflightRunner:
             answering = [instance for instance in instances if _answers(instance)]
             users = {user for instance in answering for user in _replication_users(instance)}
             servers = await asyncio.gather(*(self._read(instance, users) for instance in answering))
-            unread = tuple(instance.key for instance in instances if instance not in answering)
-            primary = self._app.cluster(cluster).primary
-            return report(ClusterReading(primary, tuple(servers), unread, self._replication_user))
+            return pb.InspectResponse(
+                cluster=cluster_to_proto(self._app.cluster(cluster)),
+                servers=servers,
+                unread=[instance_to_proto(instance) for instance in instances if not _answers(instance)],
+                replication_user=self._replication_user,
+            )
 
     async def _probe(self, key: InstanceKey) -> Instance | None:
         """Return the current state of an instance; None if it was forgotten in the meantime."""
@@ -87,17 +92,18 @@ class PreflightRunner:
         except InstanceUnknown:
             return None
 
-    async def _read(self, instance: Instance, users: set[str]) -> PreflightReading:
+    async def _read(self, instance: Instance, users: set[str]) -> pb.Inspection:
         assert instance.flavor is not None
         dialect = Dialect.for_server(instance.flavor, instance.version)
+        asked = queries(dialect, users)
         try:
-            answers = await self._queries.ask(instance.key, queries(dialect, users))
-            probes = Account(_text(answers.rows.get(ACCOUNT), "account"), _grants(answers.rows.get(GRANTS)))
+            answers = await self._queries.ask(instance.key, asked)
+            probes = Account(name=_text(answers.rows.get(ACCOUNT), "account"), grants=_grants(answers.rows.get(GRANTS)))
             recoveries, gaps = await self._recoveries(instance.key, probes)
         finally:
             self._queries.forget(instance.key)
-        return PreflightReading(
-            instance,
+        return pb.Inspection(
+            instance=instance_to_proto(instance),
             variables=_pairs(answers.rows.get(VARIABLES), "Variable_name", "Value"),
             origins=_pairs(answers.rows.get(ORIGINS), "name", "origin"),
             persisted=_pairs(answers.rows.get(PERSISTED), "name", "value"),
@@ -105,7 +111,9 @@ class PreflightRunner:
             recoveries=recoveries,
             replication_users=_granted(answers.rows.get(USERS)),
             exempt_accounts=_accounts(answers.rows.get(EXEMPT)),
-            gaps=_gaps(answers) | gaps,
+            gaps={name: f"{name} could not be read" for name in asked if name not in answers.rows}
+            | _gaps(answers)
+            | gaps,
         )
 
     async def _recoveries(self, key: InstanceKey, probes: Account) -> tuple[Account, dict[str, str]]:
@@ -116,10 +124,10 @@ class PreflightRunner:
         hosts = (await self._queries.ask(key, {_HOSTS: select_hosts(user)})).rows.get(_HOSTS)
         if hosts is None or len(hosts) != 1:
             problem = "could not be read" if hosts is None else f"has {len(hosts)} entries, not one"
-            return Account(user), {GRANTS: f"the account {user} of recoveries {problem}"}
+            return Account(name=user), {GRANTS: f"the account {user} of recoveries {problem}"}
         host = str(hosts[0]["host"])
         answers = await self._queries.ask(key, {GRANTS: show_grants(user, host)})
-        return Account(f"{user}@{host}", _grants(answers.rows.get(GRANTS))), _gaps(answers)
+        return Account(name=f"{user}@{host}", grants=_grants(answers.rows.get(GRANTS))), _gaps(answers)
 
 
 def _answers(instance: Instance) -> bool:
@@ -138,7 +146,8 @@ def _text(rows: Rows | None, column: str) -> str:
 
 
 def _grants(rows: Rows | None) -> tuple[str, ...] | None:
-    return None if rows is None else tuple(str(next(iter(row.values()))) for row in rows)
+    """Return the rows of `SHOW GRANTS` without the password hash that MariaDB appends."""
+    return None if rows is None else tuple(str(next(iter(row.values()))).partition(" IDENTIFIED ")[0] for row in rows)
 
 
 def _accounts(rows: Rows | None) -> tuple[str, ...] | None:

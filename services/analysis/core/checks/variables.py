@@ -1,97 +1,17 @@
-"""The class of rules, with the queries that they need and the statements that solve the problems they find. Pure."""
+"""Rules that require a value of a variable, and the statements that solve the problems of a preflight."""
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
-from services.discovery.core.preflight.model import Fault, PreflightSeverity, Subject, Verdict
+from services.analysis.core.checks.model import Fault, Subject, Verdict
 from services.shared.mysql.change_source import change_channel
-from services.shared.mysql.dialect import Dialect, literal
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, exempting_privilege, select_origins
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.inspection import VARIABLES
+from services.shared.mysql.read_only import BINDS_ADMINISTRATORS
 from services.shared.topology.channel import ReplicationChannel
-
-ACCOUNT: Final = "account"
-GRANTS: Final = "grants"
-VARIABLES: Final = "variables"
-ORIGINS: Final = "origins"
-PERSISTED: Final = "persisted"
-USERS: Final = "users"
-EXEMPT: Final = "accounts exempt from read_only"
-
-_VARIABLES: Final = (
-    "binlog_expire_logs_seconds",
-    "binlog_format",
-    "enforce_gtid_consistency",
-    "event_scheduler",
-    "expire_logs_days",
-    "gtid_mode",
-    "gtid_strict_mode",
-    "innodb_flush_log_at_trx_commit",
-    "log_bin",
-    "log_replica_updates",
-    "log_slave_updates",
-    "max_connections",
-    "offline_mode",
-    "relay_log_recovery",
-    "replica_net_timeout",
-    "replica_parallel_workers",
-    "replica_preserve_commit_order",
-    "report_host",
-    "slave_net_timeout",
-    "slave_parallel_threads",
-    "slave_parallel_workers",
-    "slave_preserve_commit_order",
-    "sync_binlog",
-)
-
-
-def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, str]:
-    """Return the queries for a server, by name of the result.
-
-    Args:
-        replication_users: User names of the replication accounts in the cluster.
-    """
-    names = ", ".join(map(literal, _VARIABLES))
-    asked = {
-        VARIABLES: f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names}) OR Variable_name LIKE 'rpl_semi_sync_%'",
-        ACCOUNT: "SELECT CURRENT_USER() AS account",
-        GRANTS: "SHOW GRANTS",
-    }
-    origins = select_origins(dialect)
-    if origins:
-        asked[ORIGINS] = origins
-    if dialect.persists_variables:
-        asked[PERSISTED] = (
-            "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"
-            " WHERE VARIABLE_NAME IN ('read_only', 'super_read_only')"
-        )
-    if dialect.mariadb:
-        asked[EXEMPT] = (
-            "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"  # noqa: S608
-            f" WHERE PRIVILEGE_TYPE = {literal(exempting_privilege(dialect))} ORDER BY GRANTEE"
-        )
-    users = sorted(filter(_plain, replication_users))
-    if users:
-        listed = ", ".join(map(literal, users))
-        asked[USERS] = f"SELECT User AS user, Repl_slave_priv AS granted FROM mysql.user WHERE User IN ({listed})"  # noqa: S608
-    return asked
-
-
-def select_hosts(user: str) -> str:
-    """Return the statement that lists the hosts for which a user name has accounts."""
-    return f"SELECT Host AS host FROM mysql.user WHERE User = {literal(user)}"  # noqa: S608
-
-
-def show_grants(user: str, host: str) -> str:
-    """Return the statement that shows the privileges of another account."""
-    return f"SHOW GRANTS FOR {literal(user)}@{literal(host)}"
-
-
-def _plain(user: str) -> bool:
-    return bool(user) and "\\" not in user and user.isprintable()
 
 
 class Setting(enum.Enum):
@@ -159,22 +79,6 @@ def change(dialect: Dialect, channel: ReplicationChannel, options: Sequence[str]
 
 Where = Callable[[Subject], bool]
 """Returns whether a rule applies to a server."""
-
-
-@dataclass(frozen=True, slots=True)
-class PreflightRule:
-    """A check that is applied to every server of a cluster.
-
-    Attributes:
-        name: In lower snake case; the same in every version.
-        severity: The severity, unless a fault has its own.
-        reason: The effect on a failover.
-    """
-
-    name: str
-    severity: PreflightSeverity
-    reason: str
-    judge: Callable[[Subject], Verdict]
 
 
 @dataclass(frozen=True, slots=True)

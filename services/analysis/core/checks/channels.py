@@ -1,4 +1,4 @@
-"""Rules about replication channels and their appliers: timers, positioning, filters, lag, settings of replicas."""
+"""Rules about replication channels and their appliers: timers, positioning, filters, settings of replicas."""
 
 from __future__ import annotations
 
@@ -6,10 +6,8 @@ from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Final
 
-from services.discovery.core.preflight.model import Fault, PreflightSeverity, Subject, Undecided, Verdict
-from services.discovery.core.preflight.rule import (
-    VARIABLES,
-    PreflightRule,
+from services.analysis.core.checks.model import Fault, Impact, Problem, Subject, Undecided, Verdict
+from services.analysis.core.checks.variables import (
     Setting,
     Wanted,
     change,
@@ -19,8 +17,8 @@ from services.discovery.core.preflight.rule import (
     is_replica,
     set_variable,
 )
-from services.discovery.core.problems import stopped_text
-from services.shared.topology.channel import ReplicationChannel, ReplicationFilters
+from services.shared.mysql.inspection import VARIABLES
+from services.shared.topology.channel import ReplicationChannel, ReplicationFilters, ThreadState
 from services.shared.topology.sources import SLOWEST_HEARTBEAT, SLOWEST_RETRY, slow_heartbeat, slow_retry
 
 _HEARTBEAT_S: Final = 1
@@ -28,7 +26,6 @@ _RETRY_S: Final = 1
 _ATTEMPTS: Final = 86_400
 SHORTEST_RETRY_PERIOD: Final = timedelta(minutes=10)
 """A replica that stops its connection attempts sooner does not recover from a network outage by itself."""
-LONGEST_LAG: Final = timedelta(seconds=10)
 
 InWords = Callable[[ReplicationChannel], str]
 
@@ -138,17 +135,10 @@ def _listed(values: Iterable[object]) -> str:
     return "(" + ", ".join(map(str, values)) + ")"
 
 
-def _running(subject: Subject) -> Verdict:
-    if subject.instance.replicating or not subject.channels:
-        return None
-    stopped = [channel for channel in subject.channels if not channel.replicating]
-    failed = any(channel.sql_errno for channel in stopped)
-    starts = () if failed else tuple(str(subject.dialect.start_replica(channel.name)) for channel in stopped)
-    return Fault(
-        "; ".join(stopped_text(channel) for channel in stopped),
-        starts,
-        "resolve the error of the applier first" if failed else "",
-    )
+def start(subject: Subject) -> tuple[str, ...]:
+    """Return the statements that start the channels with a stopped thread."""
+    stopped = (channel for channel in subject.channels if ThreadState.OFF in (channel.io_state, channel.sql_state))
+    return tuple(str(subject.dialect.start_replica(channel.name)) for channel in stopped)
 
 
 def _left_over(subject: Subject) -> Verdict:
@@ -161,17 +151,6 @@ def _left_over(subject: Subject) -> Verdict:
     return Fault(words, tuple(str(drop(channel.name)) for channel in left for drop in drops))
 
 
-def _lag(subject: Subject) -> Verdict:
-    unknown: list[str] = []
-    for channel in subject.channels:
-        lag = channel.lag if channel.query_lag is None else channel.query_lag
-        if lag is None and channel.replicating:
-            unknown.append(f"{_named(channel)}the server does not report its lag")
-        if lag is not None and lag - channel.sql_delay > LONGEST_LAG:
-            return Fault(f"{_named(channel)}it is {lag.total_seconds():g} s behind {channel.source}")
-    return Undecided("; ".join(unknown)) if unknown else None
-
-
 def _delay(subject: Subject) -> Verdict:
     delays = [channel for channel in subject.channels if channel.sql_delay]
     if not delays:
@@ -181,57 +160,46 @@ def _delay(subject: Subject) -> Verdict:
 
 
 CHANNEL_RULES: Final = (
-    PreflightRule(
-        "gtid_positioning",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "gtid-positioning",
+        Impact.BREAKS,
         "it cannot be promoted, nor find its position on another source automatically",
         _positioning,
     ),
-    PreflightRule(
-        "replication_running",
-        PreflightSeverity.CRITICAL,
-        "it lacks transactions, and provides no evidence about a failure",
-        _running,
-    ),
-    PreflightRule(
-        "left_over_channel",
-        PreflightSeverity.WARNING,
+    Problem(
+        "left-over-channel",
+        Impact.SLOWS,
         "after a restart it replicates from its former source again",
         _left_over,
     ),
-    PreflightRule(
-        "replication_lag", PreflightSeverity.WARNING, "if it is promoted, writes wait until it has caught up", _lag
-    ),
-    PreflightRule(
-        "replication_delay", PreflightSeverity.NOTE, "if it is promoted, writes wait until it has caught up", _delay
-    ),
-    PreflightRule(
-        "replication_filters",
-        PreflightSeverity.WARNING,
+    Problem("replication-delay", Impact.NOTE, "if it is promoted, writes wait until it has caught up", _delay),
+    Problem(
+        "replication-filters",
+        Impact.SLOWS,
         "it lacks data of its source, which is lost if it is promoted",
         _filters,
     ),
-    PreflightRule(
-        "heartbeat_period",
-        PreflightSeverity.WARNING,
+    Problem(
+        "heartbeat-period",
+        Impact.SLOWS,
         f"for more than {SLOWEST_HEARTBEAT.total_seconds():g} s a hung primary looks like an idle one",
         _each_channel(slow_heartbeat, _no_heartbeat_read),
     ),
-    PreflightRule(
-        "connect_retry",
-        PreflightSeverity.WARNING,
+    Problem(
+        "connect-retry",
+        Impact.SLOWS,
         f"after a failed attempt to connect it waits for more than {SLOWEST_RETRY.total_seconds():g} s",
         _each_channel(slow_retry, _no_settings_read),
     ),
-    PreflightRule(
-        "connect_retry_count",
-        PreflightSeverity.WARNING,
+    Problem(
+        "connect-retry-count",
+        Impact.SLOWS,
         f"after an outage of less than {SHORTEST_RETRY_PERIOD.total_seconds():g} s an operator must start it again",
         _each_channel(_stops_waiting, _no_settings_read),
     ),
-    PreflightRule(
-        "net_timeout",
-        PreflightSeverity.WARNING,
+    Problem(
+        "net-timeout",
+        Impact.SLOWS,
         "for this long it treats a hanging source as idle, and does not reconnect",
         Wanted(
             ("replica_net_timeout", "slave_net_timeout"),
@@ -240,9 +208,9 @@ CHANNEL_RULES: Final = (
             where=is_replica,
         ),
     ),
-    PreflightRule(
-        "net_timeout_below_heartbeat",
-        PreflightSeverity.WARNING,
+    Problem(
+        "net-timeout-below-heartbeat",
+        Impact.SLOWS,
         "it reconnects whenever its source is idle, so its connection state says nothing about its source",
         _net_timeout_and_heartbeat,
     ),
@@ -290,21 +258,21 @@ def _max_connections(subject: Subject) -> Verdict:
 
 
 APPLIER_RULES: Final = (
-    PreflightRule(
-        "offline_mode",
-        PreflightSeverity.CRITICAL,
+    Problem(
+        "offline-mode",
+        Impact.BREAKS,
         "it accepts no connections from applications",
         Wanted(("offline_mode",), is_off, "OFF"),
     ),
-    PreflightRule(
-        "parallel_workers",
-        PreflightSeverity.NOTE,
+    Problem(
+        "parallel-workers",
+        Impact.NOTE,
         "a single thread applies the writes of many: it lags sooner, and needs longer to catch up before its promotion",
         Wanted(_WORKERS, is_number(lambda value: value > 1), "4", where=is_replica, stopped=True),
     ),
-    PreflightRule(
-        "preserve_commit_order",
-        PreflightSeverity.WARNING,
+    Problem(
+        "preserve-commit-order",
+        Impact.SLOWS,
         "its appliers commit in another order: applications can read states that never existed, and after a crash"
         " transactions in between may be missing",
         Wanted(
@@ -315,21 +283,21 @@ APPLIER_RULES: Final = (
             stopped=True,
         ),
     ),
-    PreflightRule(
-        "relay_log_recovery",
-        PreflightSeverity.WARNING,
+    Problem(
+        "relay-log-recovery",
+        Impact.SLOWS,
         "after a crash its relay log may be corrupt, and it does not resume replication automatically",
         Wanted(("relay_log_recovery",), is_on, "ON", Setting.RESTART, _replica_of_mysql),
     ),
-    PreflightRule(
-        "event_scheduler",
-        PreflightSeverity.NOTE,
+    Problem(
+        "event-scheduler",
+        Impact.NOTE,
         "after a failover, scheduled events may start or stop running",
         _event_scheduler,
     ),
-    PreflightRule(
-        "max_connections",
-        PreflightSeverity.WARNING,
+    Problem(
+        "max-connections",
+        Impact.SLOWS,
         "it accepts fewer connections than the primary that it may replace: applications are rejected after a failover",
         _max_connections,
     ),

@@ -1,4 +1,4 @@
-"""The input and the report of a preflight, as values.
+"""An entry of the catalogue, and the input and results of the rules of a preflight.
 
 An unknown value never passes a check: a rule that needs it returns `Undecided`.
 """
@@ -6,23 +6,26 @@ An unknown value never passes a check: a rule that needs it returns `Undecided`.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from typing import Self
 
+from services.analysis.core.kinds import Claim, Severity
+from services.analysis.core.view import Check
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-class PreflightSeverity(enum.IntEnum):
-    """The consequence of a problem if it is not solved."""
+class Impact(enum.IntEnum):
+    """The effect of a problem on a failover; the numbers are those of `AdviceSeverity`."""
 
     NOTE = 1
-    WARNING = 2
+    SLOWS = 2
     """It slows a failover, or increases its loss of transactions."""
-    CRITICAL = 3
+    BREAKS = 3
     """It breaks a failover."""
 
 
@@ -80,13 +83,11 @@ class ClusterReading:
     Attributes:
         primary: Its primary; None = there is none, or more than one.
         servers: The servers that could be read, by endpoint.
-        unread: The servers that could not be read.
         replication_user: Replication account that recoveries use for a former primary; empty = none.
     """
 
     primary: InstanceKey | None
     servers: tuple[PreflightReading, ...]
-    unread: tuple[InstanceKey, ...] = ()
     replication_user: str = ""
 
 
@@ -102,7 +103,7 @@ class Fault:
     problem: str
     statements: tuple[str, ...] = ()
     remedy: str = ""
-    severity: PreflightSeverity | None = None
+    severity: Impact | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,40 +115,6 @@ class Undecided:
 
 Verdict = Fault | Undecided | None
 """None = no problem, or the rule does not apply to this server."""
-
-
-@dataclass(frozen=True, slots=True)
-class Advice:
-    """One problem of one server, with the same fields as in `discovery.proto`."""
-
-    severity: PreflightSeverity
-    instance: InstanceKey
-    check: str
-    problem: str
-    reason: str
-    statements: tuple[str, ...]
-    remedy: str
-
-
-@dataclass(frozen=True, slots=True)
-class UndecidedCheck:
-    """A rule that could not be applied to a server."""
-
-    severity: PreflightSeverity
-    instance: InstanceKey
-    check: str
-    why: str
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The report of a preflight, the most severe problems first, then by endpoint."""
-
-    advice: tuple[Advice, ...]
-    undecided: tuple[UndecidedCheck, ...]
-    unread: tuple[InstanceKey, ...]
-    read: tuple[InstanceKey, ...]
-    rule_count: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,3 +179,35 @@ class Subject:
         """Return why the probe could not read a value; empty = it could."""
         gaps = (gap for gap in self.instance.reading.gaps if gap.what == what)
         return next((f"{what}: {gap.problem}" + (f"; {gap.remedy}" if gap.remedy else "") for gap in gaps), "")
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """An entry of the catalogue.
+
+    Attributes:
+        code: Its name in all output: `replica-broken`.
+        impact: Its effect on a failover, unless a fault has its own; None = a preflight does not list it.
+        effect: The same in words.
+        judge: Finds it on one server in a preflight, or reports that a value is missing.
+        check: Finds it in the readings of a cluster, continuously and in a preflight.
+        statements: Returns the statements that solve what `check` has found.
+        patience: The time before it becomes an alarm, because a restart or a switchover may be the cause.
+        contradicts: The condition that is false while it lasts.
+    """
+
+    code: str = ""
+    impact: Impact | None = None
+    effect: str = ""
+    judge: Callable[[Subject], Verdict] = lambda _: None
+    check: Check = lambda _: iter(())
+    statements: Callable[[Subject], tuple[str, ...]] = lambda _: ()
+    severity: Severity = Severity.INFO
+    patience: timedelta = timedelta()
+    contradicts: Claim | None = None
+
+    def breaks(self, effect: str) -> Problem:
+        return replace(self, impact=Impact.BREAKS, effect=effect)
+
+    def slows(self, effect: str) -> Problem:
+        return replace(self, impact=Impact.SLOWS, effect=effect)

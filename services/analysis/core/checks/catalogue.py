@@ -1,0 +1,104 @@
+"""Every problem that primacy reports, with its code, urgency and effect. Findings, conditions and preflights use it.
+
+A problem is found in one of three ways: by the decision table (`rules.py`), which may lead to a recovery; by a check of
+each new reading of a cluster; or, if it needs values that probes do not read, by a preflight. Whatever finds it also
+gives the remedy, with the names of the servers.
+
+A further continuous check needs an entry here, and a value of `NoticeKind` and of `FindingKind` in `protos/`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from services.analysis.core.checks import binary_log, channels, losses, outages, servers, weaknesses
+from services.analysis.core.checks.model import Problem
+from services.analysis.core.kinds import AnyKind, Claim, FindingKind, NoticeKind, Severity, code_of
+
+_DAMAGE: Final = Problem(severity=Severity.CRITICAL, patience=timedelta(seconds=2))
+_OUTAGE: Final = Problem(severity=Severity.CRITICAL, patience=timedelta(seconds=5), contradicts=Claim.WRITABLE)
+"""A switchover blocks writes for less time, and so does the failover of a server that has ended."""
+_WARNING: Final = Problem(severity=Severity.WARNING, patience=timedelta(seconds=5))
+_RESTART: Final = Problem(severity=Severity.WARNING, patience=timedelta(seconds=15))
+"""A restarted server is available again within this time."""
+_UNREAD: Final = replace(_RESTART, contradicts=Claim.MONITORED)
+_BEHIND: Final = replace(_RESTART, contradicts=Claim.REPLICATING)
+_STOPPED: Final = _BEHIND.breaks("it lacks transactions, and provides no evidence about a failure")
+_N: Final = NoticeKind
+
+_CHECKED: Final[Mapping[NoticeKind, Problem]] = {
+    _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=outages.no_writer).breaks("there is no working primary to replace"),
+    _N.TRANSACTIONS_LOST: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
+    _N.PRIMARY_REWOUND: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.rewound_primaries).breaks(
+        "the promoted replica may have other rows"
+    ),
+    _N.SEVERAL_PRIMARIES: replace(_DAMAGE, contradicts=Claim.WRITABLE, check=outages.several_primaries).breaks(
+        "it is unknown which server to replace"
+    ),
+    _N.UNPUBLISHED_WRITER: replace(_OUTAGE, check=outages.unpublished_writers).breaks("it would be a second writer"),
+    _N.SERVER_DOWN: replace(_UNREAD, check=outages.down),
+    _N.PROBER_REFUSED: replace(_WARNING, contradicts=Claim.MONITORED, check=outages.refused),
+    _N.SERVER_UNMONITORED: replace(_UNREAD, check=outages.unmonitored).breaks("that server is not re-pointed"),
+    _N.GROUP_MEMBER_NOT_ONLINE: replace(_BEHIND, check=outages.not_online).slows("it cannot be elected"),
+    _N.GREY_FAILURE: replace(_WARNING, check=outages.impaired),
+    _N.REPLICA_BROKEN: replace(_STOPPED, patience=timedelta(seconds=2), check=outages.broken),
+    _N.REPLICA_NOT_RECEIVING: replace(_STOPPED, check=outages.not_receiving, statements=channels.start),
+    _N.REPLICA_NOT_APPLYING: replace(_STOPPED, check=outages.not_applying, statements=channels.start),
+    _N.REPLICA_STRANDED: replace(_STOPPED, check=outages.stranded),
+    _N.REPLICA_LAGS: replace(_WARNING, contradicts=Claim.REPLICATING, check=outages.lagging).slows(
+        "if it is promoted, writes wait until it has caught up"
+    ),
+    _N.NOT_PROTECTED: replace(_RESTART, check=outages.unprotected).breaks("no server can take over"),
+    _N.ERRANT_TRANSACTIONS: replace(
+        _WARNING, contradicts=Claim.CONSISTENT, check=losses.errant_transactions, judge=servers.errant_unknown
+    ).breaks("it is not promoted, and may be unable to replicate from another"),
+    _N.CAN_REJOIN: replace(_BEHIND, check=outages.can_rejoin),
+    _N.DETACHED: replace(_BEHIND, check=outages.detached),
+    _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).slows(
+        "transactions that it commits now may be lost in a failover"
+    ),
+    _N.SEVERAL_WRITABLE: replace(
+        _RESTART, contradicts=Claim.WRITABLE, check=weaknesses.several_writable, statements=servers.set_read_only
+    ).breaks("writes to it exist only there: it cannot be promoted, or these writes are lost"),
+    _N.REPLICA_UNFIT: Problem(check=weaknesses.unfit),
+    _N.SEEN_TWICE: Problem(check=weaknesses.seen_twice).breaks(
+        "a source disconnects a replica when another one with the same UUID connects; the GTIDs of both are mixed up"
+    ),
+    _N.ADDRESS_CHANGED: Problem(check=weaknesses.address_changed),
+    _N.READING_INCOMPLETE: Problem(check=weaknesses.reading_incomplete),
+    _N.PARTIAL_PARTITION: Problem(check=weaknesses.partial_partition),
+    _N.OBSERVERS_DISAGREE: Problem(check=weaknesses.observers_disagree),
+}
+
+
+def _of_decision_table(kind: FindingKind) -> Problem:
+    if kind is FindingKind.NO_PROBLEM:
+        return Problem()
+    if kind is FindingKind.LOCKED_SEMI_SYNC_PRIMARY or kind.name.startswith("STALLED_"):
+        return replace(_OUTAGE, patience=timedelta())  # Their rules have waited already.
+    if kind is FindingKind.READ_ONLY_PRIMARY or kind.name.startswith("DEAD_PRIMARY"):
+        return _OUTAGE
+    if kind.name.startswith(("DEAD_", "UNREACHABLE_")):
+        return _UNREAD
+    return _BEHIND if kind.name.endswith("NOT_REPLICATING") else _RESTART
+
+
+PROBLEMS: Final[Mapping[AnyKind, Problem]] = {
+    **{kind: replace(_of_decision_table(kind), code=code_of(kind)) for kind in FindingKind},
+    **{kind: replace(_CHECKED[kind], code=code_of(kind)) for kind in NoticeKind},
+}
+"""The problems that are reported continuously, as findings."""
+
+# Semi-synchronous replication first: while commits are blocked, a GRANT on the primary does not complete either.
+CATALOGUE: Final = (
+    *binary_log.SEMI_SYNC_RULES,
+    *servers.IDENTITY_RULES,
+    *servers.ACCOUNT_RULES,
+    *binary_log.BINARY_LOG_RULES,
+    *channels.CHANNEL_RULES,
+    *channels.APPLIER_RULES,
+    *PROBLEMS.values(),
+)

@@ -1,0 +1,81 @@
+"""Checks for weaknesses of a cluster that works.
+
+An unknown value never causes a notice, except that a replica is unfit for promotion unless it is known to be fit.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from services.analysis.core.replica import is_primary
+from services.analysis.core.view import ClusterView, Seen, names_of
+from services.shared.topology.codes import code_for
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.sources import unfit_because
+
+
+def several_writable(view: ClusterView) -> Iterator[Seen]:
+    for instance in view.in_order():
+        if (
+            instance.reading.last_check_valid
+            and instance.read_only is False
+            and instance.sources
+            and not instance.co_primary
+        ):
+            description = "it is a replica and not read-only: a client that connects to it by mistake can write to it"
+            yield Seen(instance.key, description, f"`primacy read-only {instance.key} on`")
+
+
+def seen_twice(view: ClusterView) -> Iterator[Seen]:
+    by_uuid: defaultdict[str, list[InstanceKey]] = defaultdict(list)
+    for instance in view.in_order():
+        if instance.server_uuid:
+            by_uuid[instance.server_uuid].append(instance.key)
+    for uuid, keys in by_uuid.items():
+        for key in keys[1:]:
+            remedy = "give the copy its own server UUID: remove auto.cnf from its data directory, and restart it"
+            yield Seen(key, f"{keys[0]} has the same server UUID: {uuid}", remedy)
+
+
+def unfit(view: ClusterView) -> Iterator[Seen]:
+    for primary in view.in_order():
+        for replica in view.replicas_of(primary.key) if is_primary(primary) else ():
+            reasons = unfit_because(replica)
+            if reasons:
+                yield Seen(
+                    replica.key, "; ".join(reasons), f"`primacy plan {primary.key}` shows what a failover would do"
+                )
+
+
+def partial_partition(view: ClusterView) -> Iterator[Seen]:
+    for instance in view.in_order():
+        fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()
+        if fed:
+            description = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
+            remedy = "check the network between this node and it; `primacy explain` on other nodes shows their findings"
+            yield Seen(instance.key, description, remedy)
+
+
+def observers_disagree(view: ClusterView) -> Iterator[Seen]:
+    for key, observers in sorted(view.context.disagreements.items()):
+        description = "; ".join(f"{observer.node} finds {code_for(observer.code)}" for observer in observers)
+        remedy = "check the network between these nodes and it; until then, no node starts a recovery alone"
+        yield Seen(key, description, remedy)
+
+
+def address_changed(view: ClusterView) -> Iterator[Seen]:
+    for server in view.in_order():
+        if server.moved:
+            text = f"it responds at {names_of(server.other_endpoints)} now, and no longer here"
+            yield Seen(server.key, text, "check that clients and replicas use an endpoint that works")
+        elif server.resolves_elsewhere:
+            text = f"its name now resolves to {', '.join(server.addresses)}, but its connection uses another address"
+            yield Seen(server.key, text, "correct the DNS record, unless the server is about to move")
+
+
+def reading_incomplete(view: ClusterView) -> Iterator[Seen]:
+    for server in view.in_order():
+        if gaps := server.reading.gaps:
+            remedy = "; ".join(dict.fromkeys(gap.remedy or f"correct the query {gap.what}" for gap in gaps))
+            yield Seen(server.key, "; ".join(f"{gap.what}: {gap.problem}" for gap in gaps), remedy)

@@ -1,0 +1,138 @@
+"""The conditions of a cluster, from readings over time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.analysis.core.analyst import Analyst
+from services.analysis.core.model import AnalysisLimits, TopologyDelta
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.instance import Downtime, Instance, Rewind
+from services.shared.topology.server import Flavor, SemiSync
+from tests.unit.analysis.builders import START, State, a_primary, a_replica, a_topology, at, with_channel
+
+UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
+DOWNTIME = Downtime("ada", "new disk", at(1000))
+FORMS = {"mysql": UUID + ":1-{}", "mariadb": "0-1-{}", "no-gtid": ""}
+
+
+def written(seconds: float) -> int:
+    """Return the number of transactions of a primary that commits 1,000 a second."""
+    return 100_000 + round(1000 * seconds)
+
+
+def having(server: Instance, count: int, form: str) -> Instance:
+    flavor = Flavor.MARIADB if form == "mariadb" else Flavor.MYSQL
+    position = BinlogPosition("binlog.000001", count)
+    return replace(server, flavor=flavor, executed_gtid_set=FORMS[form].format(count), binlog_position=position)
+
+
+def primary(seconds: float, count: int, form: str = "mysql") -> Instance:
+    return having(replace(a_primary(seconds=seconds), server_uuid=UUID), count, form)
+
+
+def replica(seconds: float, received: int, applied: int, form: str = "mysql", number: int = 1, **more: Any) -> Instance:
+    return with_channel(
+        having(a_replica(number, seconds=seconds, **more), applied, form),
+        received_gtid_set=FORMS[form].format(received),
+        read_position=BinlogPosition("binlog.000001", received),
+        executed_position=BinlogPosition("binlog.000001", applied),
+    )
+
+
+@pytest.fixture
+def analyst() -> Analyst:
+    return Analyst(AnalysisLimits())
+
+
+def untrue(analyst: Analyst, seconds: float, *servers: Instance) -> dict[str, str]:
+    """Apply readings, and return the reasons of the conditions that are not true."""
+    if servers:
+        analyst.take(a_topology(*servers), at(seconds))
+    analyst.note_time(at(seconds), connected=True)
+    analyst.review(at(seconds))
+    (cluster,) = analyst.everything().clusters
+    return {
+        Condition.Type.Name(condition.type).removeprefix("TYPE_").lower(): condition.reason
+        + (" accepted" if condition.accepted else " pending" if condition.pending else "")
+        for condition in cluster.conditions
+        if condition.status != Condition.STATUS_TRUE
+    }
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("period", [1, 5, 100])
+@pytest.mark.parametrize("skew", [-0.9, 0.9])
+def test_conditions_do_not_change_under_load(analyst: Analyst, form: str, period: int, skew: float) -> None:
+    revisions = set()
+    for turn in range(12):
+        now = turn * period
+        count, below = written(now + skew), written(now - skew)
+        middle = replica(now + skew, count - 5, count - 50, form)
+        leaf = replica(now - skew, below - 55, below - 90, form, 2, source=middle.key)
+        delayed = replica(now + skew, count, 1, form, 3, delay=3600)
+        reasons = untrue(analyst, now + 1, primary(now, written(now), form), middle, leaf, delayed)
+        assert set(reasons.values()) <= ({"no-evidence pending"} if turn < 2 else set())
+        revisions |= {analyst.revision} if turn >= 2 else set()
+    assert len(revisions) == 1
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("receives", [False, True])
+def test_replica_that_reports_no_lag_is_judged_by_positions(analyst: Analyst, form: str, *, receives: bool) -> None:
+    for now in range(70):
+        behind = replica(now, written(now if receives else now - 20), written(now - 20), form)
+        reasons = untrue(analyst, now, primary(now, written(now), form), behind)
+        assert now < 17 or reasons == {"replicating": "replica-lags"}
+    count = written(70)
+    assert not untrue(analyst, 70, primary(70, count, form), replica(70, count, count, form))
+
+
+@pytest.mark.parametrize("form", ["mysql", "mariadb"])
+@pytest.mark.parametrize("applied", [7, 10], ids=["received", "executed"])
+def test_replica_with_more_of_the_primarys_own_gtids_is_inconsistent(analyst: Analyst, form: str, applied: int) -> None:
+    reasons = [untrue(analyst, now, primary(now, 7, form), replica(now, 10, applied, form)) for now in (0, 3, 9)]
+    wanted = ["no-evidence pending", "errant-transactions pending", "errant-transactions"]
+    assert reasons == [{"consistent": reason} for reason in wanted]
+
+
+def test_commit_that_waits_for_acknowledgements_is_not_errant(analyst: Analyst) -> None:
+    waiting = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=2, clients=2)
+    for now in (0, 9):
+        assert not untrue(analyst, now, replace(primary(now, 7), semi_sync=waiting), replica(now, 8, 8))
+
+
+def test_co_primaries_are_healthy(analyst: Analyst) -> None:
+    second = replace(replica(0, 7, 7), co_primary=True)
+    first = replace(primary(0, 7), co_primary=True, channels=replica(0, 7, 7, source=second.key).channels)
+    assert not untrue(analyst, 0, first, second)
+
+
+def test_silent_discovery_proves_nothing(analyst: Analyst) -> None:
+    assert not untrue(analyst, 0, a_primary(), a_replica(1))
+    assert list(untrue(analyst, 16).values()) == ["no-evidence pending"] * 5
+    assert list(untrue(analyst, 31).values()) == ["no-evidence"] * 5
+
+
+def test_downtime_accepts_only_the_outage_of_its_server(analyst: Analyst) -> None:
+    down = replace(a_replica(1, State.DEAD), downtime=DOWNTIME)
+    assert untrue(analyst, 1, a_primary(), down, a_replica(2, State.STOPPED), a_replica(3)) == {
+        "monitored": "server-down accepted",
+        "replicating": "replica-not-receiving pending",
+        "consistent": "no-evidence accepted",
+    }
+    rewound = replace(a_primary(), rewind=Rewind(START), downtime=DOWNTIME)
+    assert untrue(analyst, 2, rewound, a_replica(3)) == {"consistent": "primary-rewound pending"}
+
+
+def test_forgotten_cluster_is_sent_without_conditions(analyst: Analyst) -> None:
+    assert not untrue(analyst, 0, a_primary())
+    analyst.take(TopologyDelta(removed_instances=(a_primary().key,), removed_cluster_ids=("c1",)), at(1))
+    changes = analyst.review(at(1))
+    assert changes is not None
+    assert [(cluster.cluster_id, len(cluster.conditions)) for cluster in changes.clusters] == [("c1", 0)]
+    assert not analyst.everything().clusters
