@@ -12,6 +12,7 @@ from uuid import NAMESPACE_DNS, uuid5
 import grpc
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
@@ -55,7 +56,9 @@ def cluster_named(name: str, replicas: int, version: str = "9.7.4", domain: str 
 
 
 def _monitored(cluster_id: str) -> health_pb2.ClusterHealth:
-    condition = analysis_pb2.Condition(type="TYPE_MONITORED", status="STATUS_TRUE", evidence="all servers are probed")
+    condition = analysis_pb2.Condition(
+        type=Condition.TYPE_MONITORED, status=Condition.STATUS_TRUE, evidence="all servers are probed"
+    )
     return health_pb2.ClusterHealth(cluster_id=cluster_id, verdict=health_pb2.VERDICT_HEALTHY, conditions=[condition])
 
 
@@ -112,7 +115,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         cluster = _monitored(instance.cluster_id)
         cluster.verdict, cluster.cause = health_pb2.VERDICT_CRITICAL, analysis_pb2.Condition.TYPE_WRITABLE
         cluster.conditions.add(
-            type=cluster.cause, status="STATUS_FALSE", severity=finding.severity, evidence=text, remedy=remedy
+            type=cluster.cause, status=Condition.STATUS_FALSE, severity=finding.severity, evidence=text, remedy=remedy
         )
         self._fleet = health_pb2.FleetHealth(verdict=cluster.verdict, summary=text)
         self.send("WatchHealth", health_pb2.WatchHealthResponse(fleet=self._fleet, changed=[cluster]))

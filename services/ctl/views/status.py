@@ -74,7 +74,10 @@ def health_lines(
     if fleet.conditions:
         read = f"last read {duration_text(fleet.staleness)} ago" if fleet.HasField("staleness") else "never read"
         lines.append(line("group", dim(f", as seen by {fleet.node}; servers were {read}")))
-        lines += indent(_conditions_lines(fleet.conditions, now))
+        listed = fleet.conditions if full else _not_true(fleet.conditions)
+        lines += indent(_conditions_lines(listed, now))
+        if proven := [_name(condition) for condition in fleet.conditions if condition not in listed]:
+            lines += indent([line(", ".join(proven), ": ", good("true"))])
     return lines
 
 
@@ -95,15 +98,18 @@ def _not_true(conditions: Sequence[Condition]) -> Sequence[Condition]:
 def _conditions_lines(conditions: Sequence[Condition], now: datetime) -> list[Line]:
     rows: list[tuple[Cell, ...]] = []
     for condition in conditions:
-        name = enum_code(Condition.Type, condition.type).title().replace("_", "")
         age = age_text(condition.transition_time, now) if condition.HasField("transition_time") else "?"
         reason = strong(f"{condition.reason}: " if condition.reason else "")
-        rows.append((name, _status(condition), dim(age), line(reason, condition.evidence)))
+        rows.append((_name(condition), _status(condition), dim(age), line(reason, condition.evidence)))
         if condition.accepted:
             rows.append(("", "", "", dim(f"accepted: {condition.accepted}")))
         elif condition.remedy:
             rows.append(("", "", "", f"fix: {condition.remedy}"))
     return columns(rows)
+
+
+def _name(condition: Condition) -> str:
+    return enum_code(Condition.Type, condition.type).title().replace("_", "")
 
 
 def _status(condition: Condition) -> Cell:
@@ -215,26 +221,13 @@ def _health(health: Mapping[str, str]) -> Line:
 
 
 def _problem_lines(nodes: Sequence[NodeStatus]) -> list[Line]:
-    """Return the blockers that nodes report, and members whose applied states differ."""
+    """Return the blockers that nodes report."""
     lines = []
     for node in nodes:
         for blocker in node.group.blockers if node.group else ():
             code = enum_code(consensus_pb2.Blocker, blocker)
             lines.append(line(bad(code), f" on {node.node}: ", BLOCKER_SENTENCES.get(code, "")))
-    return lines + [line(bad("STATES DIFFER"), f": {text}") for text in differing_states(nodes)]
-
-
-def differing_states(nodes: Sequence[NodeStatus]) -> list[str]:
-    """Return the members that applied the same entries but have different states, which must never happen."""
-    groups = [node.group for node in nodes if node.group is not None and node.group.state_digest]
-    digests: dict[int, dict[str, list[str]]] = {}
-    for group in groups:
-        digests.setdefault(group.applied_index, {}).setdefault(group.state_digest, []).append(group.member.name)
-    return [
-        f"at log index {index}: " + " against ".join(", ".join(names) for names in by_digest.values())
-        for index, by_digest in sorted(digests.items())
-        if len(by_digest) > 1
-    ]
+    return lines
 
 
 def _behind_lines(nodes: Sequence[NodeStatus]) -> list[Line]:

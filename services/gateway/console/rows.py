@@ -217,13 +217,12 @@ def _takeover_ms(recovery: recovery_pb2.Recovery) -> int | None:
 
 
 def group_row(status: consensus_pb2.GetStatusResponse, settings: Sequence[registry_pb2.Setting]) -> Row:
-    """Return this node, the leader, and whether automatic recoveries are off."""
+    """Return this node, and whether automatic recoveries are off."""
     switch = next(
         (setting.written for setting in settings if setting.name == "recoveries" and setting.value == "off"), None
     )
     return _compact(
         node=status.member.name,
-        leader=status.leader.name,
         off=None
         if switch is None
         else _compact(by=switch.owner, reason=switch.reason, since=_milliseconds(switch.write_time)),

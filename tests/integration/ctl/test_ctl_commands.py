@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
@@ -60,7 +61,7 @@ def group(me: NodeAddress, *nodes: NodeAddress) -> consensus_pb2.GetStatusRespon
 
 
 def health(verdict: health_pb2.Verdict.ValueType, **fields: Any) -> health_pb2.GetHealthResponse:
-    quorum = analysis_pb2.Condition(type="TYPE_QUORUM", status="STATUS_TRUE")
+    quorum = analysis_pb2.Condition(type=Condition.TYPE_QUORUM, status=Condition.STATUS_TRUE)
     return health_pb2.GetHealthResponse(fleet=health_pb2.FleetHealth(verdict=verdict, conditions=[quorum]), **fields)
 
 

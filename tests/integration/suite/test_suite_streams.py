@@ -63,7 +63,8 @@ def _assert_same(streamed: Iterable[Any], listed: Iterable[Any]) -> None:
 
 
 async def _topology(node: SuiteNode, messages: list[Any]) -> None:
-    instances, clusters = {}, {}
+    instances: dict[str, Any] = {}
+    clusters: dict[str, Any] = {}
     for message in messages:
         snapshot, delta = message.snapshot, message.delta
         instances |= {endpoint_text(new.endpoint): new for new in (*snapshot.instances, *delta.changed_instances)}
@@ -84,19 +85,28 @@ def _sum_by_instance(messages: list[Any]) -> list[Any]:
     return items
 
 
+async def _first_message(node: SuiteNode, method_name: str) -> Any:
+    """Return the snapshot of a new stream, for items that have no list."""
+    call = _call(node, method_name)
+    try:
+        return await call.read()
+    finally:
+        call.cancel()
+
+
 async def _findings(node: SuiteNode, messages: list[Any]) -> None:
     listed = await _call(node, "ListFindings", min_severity="SEVERITY_INFO")
     _assert_same(_sum_by_instance(messages), listed.findings)
+    clusters = {cluster.cluster_id: cluster for message in messages for cluster in message.clusters}
+    existing = (cluster for cluster in clusters.values() if cluster.conditions)
+    _assert_same(existing, (await _first_message(node, "WatchFindings")).clusters)
 
 
 async def _verdicts(node: SuiteNode, messages: list[Any]) -> None:
-    """There is no list of verdicts; the first message of a new stream has them all."""
-    call = _call(node, "WatchVerdicts")
     streamed, listed = (
         {endpoint_text(verdict.instance): verdict.kind for verdict in _sum_by_instance(stream)}
-        for stream in (messages, [await call.read()])
+        for stream in (messages, [await _first_message(node, "WatchVerdicts")])
     )
-    call.cancel()
     assert streamed == listed
 
 

@@ -11,6 +11,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
@@ -21,7 +22,7 @@ from services.ctl.views.findings import blockers_lines, changes_lines, explain_l
 from services.ctl.views.plan import loss_line, plan_lines, preflight_lines, would_break
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines
 from services.ctl.views.registry import standing_lines, why_held_back
-from services.ctl.views.status import NodeStatus, differing_states, health_lines, nodes_lines
+from services.ctl.views.status import NodeStatus, health_lines, nodes_lines
 from services.ctl.views.topology import primaries_lines
 
 NOW = datetime(2026, 1, 31, 12, 0, 0, tzinfo=UTC)
@@ -369,15 +370,6 @@ def test_unknown_blockers_are_said_to_be_unknown() -> None:
     assert "unknown" in text(blockers_lines(None, NOW))
 
 
-def test_members_that_applied_the_same_must_hold_the_same() -> None:
-    same = [NodeStatus("a", group(1, consensus_pb2.ROLE_LEADER), "", SERVING)] * 2
-    other = NodeStatus("b", group(2, consensus_pb2.ROLE_FOLLOWER, state_digest="bb"), "", SERVING)
-    behind = NodeStatus("c", group(3, consensus_pb2.ROLE_FOLLOWER, applied_index=80, state_digest="cc"), "", SERVING)
-
-    assert differing_states([*same, behind]) == []
-    assert differing_states([*same, other]) == ["at log index 90: node1, node1 against node2"]
-
-
 def test_explanation_is_a_tree_of_rules_and_conditions() -> None:
     explanation = analysis_pb2.Explanation(
         instance=at("p"),
@@ -462,17 +454,19 @@ def test_what_a_monitor_alarms_for(fields: dict[str, Any], alarm: bool) -> None:
 
 
 def broken_cluster(name: str) -> health_pb2.ClusterHealth:
-    cluster = health_pb2.ClusterHealth(name=name, primary=at("p"), verdict="VERDICT_WARNING", cause="TYPE_REPLICATING")
-    add = partial(cluster.conditions.add, status="STATUS_FALSE", transition_time=ago(60))
-    add(type="TYPE_WRITABLE", status="STATUS_TRUE", evidence="p commits")
-    add(type="TYPE_REPLICATING", reason="replica-broken", evidence="r has stopped", remedy="start it")
-    add(type="TYPE_FAILOVER_READY", reason="policy", evidence="it only advises", accepted="by ada")
+    cluster = health_pb2.ClusterHealth(
+        name=name, primary=at("p"), verdict=health_pb2.VERDICT_WARNING, cause=Condition.TYPE_REPLICATING
+    )
+    add = partial(cluster.conditions.add, status=Condition.STATUS_FALSE, transition_time=ago(60))
+    add(type=Condition.TYPE_WRITABLE, status=Condition.STATUS_TRUE, evidence="p commits")
+    add(type=Condition.TYPE_REPLICATING, reason="replica-broken", evidence="r has stopped", remedy="start it")
+    add(type=Condition.TYPE_FAILOVER_READY, reason="policy", evidence="it only advises", accepted="by ada")
     cluster.rehearsal.MergeFrom(health_pb2.Rehearsal(candidate=at("s"), expected_outage=milliseconds(200)))
     return cluster
 
 
 def test_status_of_a_cluster_has_its_own_verdict_and_every_condition() -> None:
-    fleet = health_pb2.FleetHealth(verdict="VERDICT_CRITICAL", summary="another cluster")
+    fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_CRITICAL, summary="another cluster")
     response = health_pb2.GetHealthResponse(fleet=fleet, clusters=[broken_cluster("shop")])
     assert (
         text(health_lines(response, NOW, of_cluster=True))

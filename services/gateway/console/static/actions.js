@@ -171,7 +171,7 @@ function fromRecoveryPlan({ plan }) {
     loss: !code && loss,
     facts: [
       ['New primary', shorten(endpoint(chosen))],
-      ['Without writes for', estimatedTime && `about ${span(duration(estimatedTime))}`],
+      ['No writes for', estimatedTime && `about ${span(duration(estimatedTime))}`],
       ['Will not follow', lostReplicas?.map(endpoint).join(', ')],
     ],
   };
@@ -189,7 +189,7 @@ const recovery = (method, title, verb, request, more = {}) =>
     title,
     verb,
     isRecorded: true,
-    cluster: request.cluster,
+    cluster: clusterId(request.cluster),
     plan: async (expected) => fromRecoveryPlan(await call(method, { ...request, ...expected, validate_only: true })),
     run: (given, _, { chosen }) => call(method, { ...request, ...given, expected_target: chosen, requested_by: operator() }),
     ...more,
@@ -302,6 +302,15 @@ export const forget = (name) =>
     verb: 'Forget it',
     isRisky: true,
     run: () => call('DiscoveryService/Forget', { endpoint: parsed(name) }),
+  });
+
+export const deleteServerKey = (name) =>
+  begin({
+    title: `Delete the pinned key of ${name}`,
+    text: 'The server at this address then gets the password of recovery. Continue only if you know why its key has changed.',
+    verb: 'Delete it',
+    isRisky: true,
+    run: (given) => call('RegistryService/DeleteServerKey', { ...given, owner: operator(), instance: parsed(name) }),
   });
 
 export const endMaintenance = (name) =>

@@ -6,7 +6,7 @@ import { h } from './dom.js';
 import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
-import { blockedRecovery, recoveryLine } from './recoveries.js';
+import { recoveryLine } from './recoveries.js';
 import { remedy } from './remedies.js';
 import { ago, duration, endpoint, facts, href, longName, mark, parsed, plural, span, STATES } from './show.js';
 import { layout } from './tree.js';
@@ -59,13 +59,9 @@ function subtitle(cluster, id) {
   return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}`;
 }
 
-/** Return the conditions that are not true. A blocked recovery follows the most urgent one, because its buttons end the outage. */
 function problems({ id, health }) {
   if (!health) return problem({ state: 'unknown', title: 'Health is unknown', evidence: fleet.verdict.conditions ? 'there is no verdict on this cluster yet' : fleet.verdict.summary });
-  const blocked = all('blocker').filter(([, blocker]) => blocker.cluster === id && blocker.blocker !== 'recovery_open');
-  const conditions = health.conditions?.filter((condition) => !blocked.some(([, { reason }]) => condition.type === 'failover_ready' && condition.evidence?.includes(reason)));
-  const [worst, ...others] = unmetConditions({ conditions }, id);
-  return [worst, blocked.map(blockedRecovery), others];
+  return unmetConditions(health, id);
 }
 
 const ORDER = ['critical', 'warning', 'info'];
@@ -241,7 +237,7 @@ function rehearsal({ health, primary, running, loss: outlook }) {
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
-    candidate && h('p', null, !isReady && 'Once it is ready, ', h('b', null, shorten(endpoint(candidate))), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
+    candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(endpoint(candidate))), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
     lossNotice(loss),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
   );

@@ -145,7 +145,7 @@ function summarise(id) {
   const accepted = health?.conditions?.find((condition) => condition.accepted)?.accepted;
   return {
     id,
-    alias: cluster.alias || health?.name || id,
+    alias: health?.name || cluster.alias || id,
     primary,
     health,
     state: stateOfVerdict(health),

@@ -1,7 +1,7 @@
 /** The conditions of a cluster or of the group, as recovery reports them. */
 
 import { h } from './dom.js';
-import { asWords } from './fleet.js';
+import { asWords, conditionOf } from './fleet.js';
 import { remedy } from './remedies.js';
 import { ago, mark, prose } from './show.js';
 
@@ -26,21 +26,27 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
     advice && h('p', { class: 'body quiet' }, advice),
   );
 
-/** Return the conditions that are not true, the most urgent first. */
-export const unmetConditions = (health, cluster) =>
-  (health?.conditions ?? [])
-    .filter((condition) => condition.status !== 'true')
-    .sort((first, second) => ORDER.indexOf(stateOf(first)) - ORDER.indexOf(stateOf(second)))
-    .map((condition) =>
-      problem({
-        ...condition,
-        key: condition.type,
-        state: stateOf(condition),
-        title: `${asWords(condition.type)}: ${condition.status === 'false' ? 'no' : 'unknown'}`,
-        code: condition.reason,
-        advice: [condition.accepted && ['Accepted: ', prose(condition.accepted), h('br')], remedy(condition.remedy, cluster)],
-      }),
-    );
+/** Return the conditions that are not true, the most urgent first. Unknown ones are folded if a false one is the cause of the verdict. */
+export function unmetConditions(health, cluster) {
+  const title = ({ type, status }) => `${asWords(type)}: ${status === 'false' ? 'no' : 'unknown'}`;
+  const entry = (condition) =>
+    problem({
+      ...condition,
+      key: condition.type,
+      state: stateOf(condition),
+      title: title(condition),
+      code: condition.reason,
+      advice: [condition.accepted && ['Accepted: ', prose(condition.accepted), h('br')], remedy(condition.remedy, cluster)],
+    });
+  // Among equals, a blocked failover is first: its remedy may end an outage.
+  const rank = (condition) => 2 * ORDER.indexOf(stateOf(condition)) - (condition.reason === 'recovery-blocked' && stateOf(condition) !== 'critical');
+  const unmet = (health?.conditions ?? []).filter(({ status }) => status !== 'true').sort((first, second) => rank(first) - rank(second));
+  const folded = conditionOf(health, health?.cause).status === 'false' ? unmet.filter(({ status }) => status !== 'false') : [];
+  return [
+    unmet.filter((condition) => !folded.includes(condition)).map(entry),
+    folded.length > 0 && h('details', { key: 'unknown' }, h('summary', null, `Unknown: ${folded.map(({ type }) => asWords(type)).join(', ')}`), folded.map(entry)),
+  ];
+}
 
 /** Return the conditions that are true, each with its evidence. */
 export const metConditions = (health) =>

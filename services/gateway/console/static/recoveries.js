@@ -104,8 +104,8 @@ function heldBack() {
 }
 
 /** Return why the recovery of a server is blocked, and how to unblock it. */
-export const blockedRecovery = ([name, { cluster, blocker, reason, unblocks, since }]) =>
-  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: remedy(unblocks, cluster) });
+const blockedRecovery = ([name, { cluster, blocker, reason, unblocks, since }]) =>
+  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: remedy(unblocks, cluster, name) });
 
 const PHASES = {
   suspect: 'suspect',

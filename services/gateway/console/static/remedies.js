@@ -23,7 +23,7 @@ const onTarget = (pattern, label, action) => [pattern, (name, ...rest) => (name 
  *
  * A command with an option that no pattern has stays text: a button must not do something else than the remedy states.
  */
-const commands = (cluster) => [
+const commands = (cluster, failed) => [
   ['acknowledge --all', () => ['Acknowledge all recoveries', () => actions.acknowledge({ all: true })]],
   [`acknowledge --cluster ${NAME}`, (name) => ['Acknowledge the recoveries', () => actions.acknowledge({ cluster: name })]],
   ['acknowledge ([0-9a-f-]{36})', (id) => ['Acknowledge the recovery', () => actions.acknowledge({ recovery_id: id })]],
@@ -33,15 +33,16 @@ const commands = (cluster) => [
     `(failover|switchover)(?: ${NAME})?(?: --to ${SERVER}| --choose)?`,
     (kind, name, target) => {
       const id = clusterId(name ?? cluster);
-      return id && [`${kind === 'failover' ? 'Fail over' : 'Switch over'}${target ? ` to ${target}` : ''}`, () => actions[kind](id, summary(id).alias, target)];
+      return id && [`${kind === 'failover' ? 'Fail over' : 'Switch over'}${target ? ` to ${target}` : ''}`, () => actions[kind](name ?? id, summary(id).alias, target)];
     },
   ],
-  onServer('recover', 'Recover', actions.recover),
+  [`recover(?: ${SERVER})?`, (name = failed) => name && [`Recover ${name}`, () => actions.recover(name)]],
   onServer('rejoin', 'Rejoin', actions.rejoin),
   onServer('reattach', 'Reattach', actions.reattach),
   onServer('repoint', 'Re-point', actions.repoint),
   onServer('discover', 'Discover', actions.discover),
   onServer('forget', 'Forget', actions.forget),
+  onServer('server-key delete', 'Delete the pinned key of', actions.deleteServerKey),
   onServer('plan', 'Plan a failover of', actions.showPlan),
   onServer('replication start', 'Start replication of', actions.startReplication),
   onServer('replication stop', 'Stop replication of', actions.stopReplication),
@@ -57,21 +58,21 @@ const commands = (cluster) => [
   onTarget(`maintenance end ${NAME}`, 'End the maintenance of', actions.endMaintenance),
   onTarget(`policy set ${NAME} --mode (act|advise|observe)`, 'Change the policy of', actions.setMode),
   ['setting set recoveries (on|off)', (value) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)]],
-  ['recoveries (?:show )?([0-9a-f-]{36})', (id) => ['Show the recovery', open('recovery', id)]],
-  ['(recoveries|blockers)', (name) => [`Show the ${name}`, open('recoveries')]],
-  ['consensus status|policy list|status --full', () => ['Show the group', open('group')]],
+  ['recoveries (?:show )?([0-9a-f-]{36})', (id) => ['The record', open('recovery', id)]],
+  ['(recoveries|blockers)', (name) => [`The list of ${name}`, open('recoveries')]],
+  ['consensus status|policy list|status --full', () => ['The page of the group', open('group')]],
   [
     `(?:topology|status|findings|preflight|explain|errant show)(?: ${NAME})?`,
     (name = cluster) => {
       const id = clusterId(name);
       const server = get('server', name) ? name : id && summary(id).primary;
-      return server && [`Show ${server}`, open('cluster', id, server)];
+      return server && [`The page of ${server}`, open('cluster', id, server)];
     },
   ],
 ];
 
-function button(command, cluster) {
-  for (const [pattern, describe] of commands(cluster)) {
+function button(command, cluster, failed) {
+  for (const [pattern, describe] of commands(cluster, failed)) {
     const match = new RegExp(`^primacy (?:${pattern})$`).exec(command.replace(IMPLIED, ''));
     const [label, action] = (match && describe(...match.slice(1))) || [];
     if (label) return h('button', { type: 'button', class: 'remedy', title: command, onclick: action }, shorten(label));
@@ -79,5 +80,5 @@ function button(command, cluster) {
   return h('code', null, command);
 }
 
-/** Return a remedy, whose commands stand between backticks; `cluster` is the id of the one that it is about. */
-export const remedy = (text, cluster) => text?.split('`').map((part, index) => (index % 2 ? button(part, cluster) : shorten(part)));
+/** Return a remedy, whose commands stand between backticks; `cluster` and `failed` complete those without an argument. */
+export const remedy = (text, cluster, failed) => text?.split('`').map((part, index) => (index % 2 ? button(part, cluster, failed) : shorten(part)));
