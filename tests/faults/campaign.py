@@ -14,13 +14,12 @@ from collections.abc import AsyncGenerator, Iterable
 from pathlib import Path
 from typing import Final
 
-from tests.faults.checker import Checker, History, finding_text
+from tests.faults.checker import Checker, History
 from tests.faults.nemesis import Nemesis
 from tests.faults.outcome import Outcome
 from tests.faults.plan import Action, Plan, Policy
 from tests.faults.repair import restore, run_remedies
 from tests.support.sites import CLUSTER, Layout, Sites, deploy
-from tests.support.sites.node import Api
 
 _BRIEF_S: Final = 2.0
 
@@ -69,6 +68,7 @@ async def _run_round(sites: Sites, checker: Checker) -> None:
     await checker.check_success(())
     await checker.check_loss()
     await checker.check_health()
+    await checker.check_verdicts_agree()
     if plan.policy is not Policy.DEFAULT:
         await _set_policy(sites, Policy.DEFAULT)
 
@@ -88,16 +88,15 @@ async def _run_faults(sites: Sites, checker: Checker) -> bool:
     outcome, plan = checker.outcome, checker.outcome.plan
     chance = random.Random(plan.seed)
 
-    async def findings() -> str:
-        return ", ".join(map(finding_text, await sites.call(Api.findings)))
-
     async with contextlib.AsyncExitStack() as undo:
         nemesis = Nemesis(sites, checker, chance, undo)
-        leftovers = await checker.persists(findings, _BRIEF_S, judged=False)
+        await checker.await_verdict()
+        await checker.check_health()
         for fault in plan.background:
             await nemesis.inject(fault)
-        healthy = await checker.reports_healthy()
-        outcome.note("healthy" if healthy else f"not healthy {leftovers}")
+        problem = await checker.persists(checker.why_not_healthy, 0, judged=False)
+        outcome.note(problem or "healthy")
+        healthy = not problem
         failover_required = healthy and plan.requires_failover
         if failover_required and plan.fault.action is Action.KILL:
             await checker.record_announcement()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import json
 import math
 import os
 import time
@@ -13,7 +14,7 @@ from typing import Final
 
 from google.protobuf import json_format
 from primacy.analysis.v1 import analysis_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from services.shared.mysql.gtid import parse_gtid_set
 from tests.faults.claims import Promotion, Violation, judge_loss, table_differences
@@ -21,13 +22,14 @@ from tests.faults.outcome import Outcome
 from tests.support.eventually import eventually
 from tests.support.sites import SQL_ERRORS, Server, Sites
 from tests.support.sites.application import Write
-from tests.support.sites.node import Api, NodeUnavailable, endpoint_text
+from tests.support.sites.node import Api, NodeUnavailable, endpoint_text, verdict_word
 
 EVIDENCE_S: Final = 12.0
 """How long a claim may be out of date: two probes at the default interval, and a margin."""
 _FAILOVER_S: Final = 15.0
 _REACTION_S: Final = 8.0
 _SETTLE_S: Final = 45.0
+_PENDING_S: Final = 4.0
 _POLL_S: Final = 0.25
 
 
@@ -111,9 +113,22 @@ class Checker:
             return f"{primary} is not readable"
         return "; ".join(table_differences(rows, tables, writes[0].row))
 
-    async def reports_healthy(self) -> bool:
-        """Return whether `primacy status` succeeds and no finding is about to change that."""
-        return await self._has_no_findings() and (await self._sites.command("status")).code == 0
+    async def why_not_healthy(self) -> str:
+        """Return the verdict with its cause; nothing if it is "healthy"."""
+        health = await self._sites.call(Api.health)
+        return (
+            "" if health.verdict == health_pb2.VERDICT_HEALTHY else f"{verdict_word(health.verdict)}: {health.summary}"
+        )
+
+    async def await_verdict(self) -> str:
+        """Return the same, after a verdict that is pending had the time to become "healthy"."""
+
+        async def pending() -> str:
+            problem = await self.why_not_healthy()
+            return problem if problem.startswith("pending") else ""
+
+        await self.persists(pending, _PENDING_S, judged=False)
+        return await self.persists(self.why_not_healthy, 1, judged=False)
 
     def record_manual(self, promotion: Promotion) -> None:
         self._manual = promotion
@@ -170,20 +185,33 @@ class Checker:
         since, replicas = time.time(), [server for server in self._sites.servers if server not in self.busy_until]
 
         async def contradiction() -> str:
-            if not await self._has_no_findings():
-                return ""
-            self.outcome.checked.add("no findings")
-            problem = await self.persists(lambda: self.outage(since, replicas), 1, judged=False)
-            return problem if problem and await self.reports_healthy() else ""
+            with contextlib.suppress(NodeUnavailable):
+                if not await self.why_not_healthy():
+                    self.outcome.checked.add("healthy")
+                    problem = await self.persists(lambda: self.outage(since, replicas), 1, judged=False)
+                    return problem if problem and not await self.why_not_healthy() else ""
+            return ""
 
         await self.forbid(Violation.FALSE_HEALTHY, contradiction)
+
+    async def check_verdicts_agree(self) -> None:
+        """Command line, HTTP, metrics and the console's feed show the same verdict."""
+
+        async def difference() -> str:
+            status = json.loads((await self._sites.command("status --output json")).out)
+            verdicts = await self._sites.call(Api.displayed_verdicts)
+            verdicts["command line"] = verdict_word(health_pb2.Verdict.Value(status["verdict"]))
+            return str(verdicts) if len(set(verdicts.values())) > 1 else ""
+
+        self.outcome.checked.add("one verdict")
+        await self.forbid(Violation.VERDICTS_DIFFER, difference)
 
     async def check_settles(self) -> None:
         """Without faults, recoveries end, the nodes agree, and at most one server acknowledges writes."""
 
         async def unsettled() -> str:
             if not await self._sites.is_monitored():
-                return "the nodes do not reach all servers, or publish different primaries"
+                return f"the nodes do not reach all servers, or publish different primaries; {await self.why_not_healthy()}"
             return await self._read_recoveries()
 
         async def writers() -> str:
@@ -247,11 +275,6 @@ class Checker:
             return "; ".join(f"{finding_text(finding)}: {finding.description}" for finding in critical)
 
         await self.forbid(Violation.FALSE_ALARM, alarms)
-
-    async def _has_no_findings(self) -> bool:
-        with contextlib.suppress(NodeUnavailable):
-            return all(finding.skippable for finding in await self._sites.call(Api.findings))
-        return False
 
     async def _read_recoveries(self) -> str:
         """Record the recoveries that have ended; return one that still runs, in words."""

@@ -26,6 +26,7 @@ class Violation(enum.StrEnum):
     SILENT_LOSS = enum.auto()
     FALSE_SUCCESS = enum.auto()
     FALSE_HEALTHY = enum.auto()
+    VERDICTS_DIFFER = enum.auto()
     NO_FAILOVER = enum.auto()
     UNANNOUNCED_LOSS = enum.auto()
     USELESS_REMEDY = enum.auto()

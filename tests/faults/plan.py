@@ -134,9 +134,11 @@ class Plan:
         """Whether a cluster that was reported as healthy must get a new primary."""
         if self.fault.secondary or self.overlaps or not self.lasting or not self.policy.acts:
             return False
-        # Stricter policies may refuse to replace a primary that is only silent.
+        # A node in a site that is cut off cannot confirm the failure.
         silent = self.fault.action in (Action.HANG, Action.VANISH, Action.CUT_SITE)
-        return self.fault.action in (Action.KILL, Action.SHUT_DOWN) or (silent and self.policy is Policy.DEFAULT)
+        return self.fault.action in (Action.KILL, Action.SHUT_DOWN) or (
+            silent and self.policy is not Policy.ALL_OBSERVERS
+        )
 
     @property
     def forbids_failover(self) -> bool:

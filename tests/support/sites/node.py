@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import http.client
+import itertools
 import json
 import os
+import re
 import signal
 import ssl
 import threading
@@ -19,7 +21,7 @@ from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import recovery_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from tests.support.forked import ForkedProcess
@@ -31,6 +33,8 @@ SERVICE_USER: Final = 65534
 SERVICES: Final = {"discovery": 14051, "analysis": 14052, "recovery": 14053, "consensus": 14054, "gateway": 14056}
 
 _RAFT_PORT: Final = 14055
+_METRICS: Final = "127.0.0.1:14063"
+_FEED_LINES: Final = 8
 _ResponseT = TypeVar("_ResponseT", bound=Message)
 
 
@@ -44,6 +48,10 @@ def node_address(site: str) -> str:
 
 def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
     return f"{endpoint.host}:{endpoint.port}"
+
+
+def verdict_word(verdict: int) -> str:
+    return health_pb2.Verdict.Name(verdict).removeprefix("VERDICT_").lower()  # type: ignore[arg-type]
 
 
 class Node:
@@ -114,6 +122,32 @@ class Api:
         response = await self._call("AnalysisService/ListFindings", analysis_pb2.ListFindingsResponse())
         return [finding for finding in response.findings if finding.severity >= analysis_pb2.SEVERITY_WARNING]
 
+    async def health(self) -> health_pb2.FleetHealth:
+        return (await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())).fleet
+
+    async def displayed_verdicts(self) -> dict[str, str]:
+        """Return the verdict of `/api/status`, of the metrics, and of the console's feed, in lower case."""
+        return await asyncio.to_thread(self._displayed_verdicts)
+
+    def _displayed_verdicts(self) -> dict[str, str]:
+        def get(path: str) -> http.client.HTTPResponse:
+            self._connection.request("GET", path)
+            return self._connection.getresponse()
+
+        with self._lock, self._client.entered(), contextlib.closing(self._connection):
+            try:
+                verdicts = {"HTTP": json.load(get("/api/status"))["Details"]["Verdict"], "feed": "none"}
+                gauge = re.search(rb"(?m)^primacy_recovery_verdict\b.* (\d)\S*$", get("/metrics").read())
+                verdicts["metrics"] = verdict_word(int(gauge[1]) + 1) if gauge else "none"
+                with get("/console/feed") as feed:
+                    for changes in map(json.loads, itertools.islice(feed, _FEED_LINES)):
+                        verdicts["feed"] = changes.get("verdict", {}).get("state", verdicts["feed"])
+                        if verdicts["feed"] == verdicts["HTTP"]:
+                            break
+            except (OSError, http.client.HTTPException) as error:
+                raise NodeUnavailable(f"{self._address}: {error}") from error
+        return verdicts
+
     async def monitored(self) -> set[str]:
         """Return the servers whose last probe succeeded."""
         response = await self._call("DiscoveryService/GetTopology", discovery_pb2.GetTopologyResponse())
@@ -174,6 +208,8 @@ def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) 
         "DISCOVERY_RECOVERY_REPLICATION_USER": credentials.replication.user,
         "RECOVERY_REPLICATION_USER": credentials.replication.user,
         "RECOVERY_REPLICATION_PASSWORD_FILE": etc / credentials.replication.user,
+        "RECOVERY_METRICS_LISTEN": _METRICS,
+        "GATEWAY_METRICS_SOURCES": _METRICS,
         "CONSENSUS_RAFT_LISTEN": f"0.0.0.0:{_RAFT_PORT}",
         "CONSENSUS_DISCOVERY_ENDPOINT": f"127.0.0.1:{SERVICES['discovery']}",
         "CONSENSUS_MEMBERS": json.dumps(members),
