@@ -211,7 +211,7 @@ class Checker:
 
         async def unsettled() -> str:
             if not await self._sites.is_monitored():
-                return f"the nodes do not reach all servers, or publish different primaries; {await self.why_not_healthy()}"
+                return f"the nodes miss a server, or publish different primaries; {await self.why_not_healthy()}"
             return await self._read_recoveries()
 
         async def writers() -> str:
