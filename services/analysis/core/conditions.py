@@ -79,6 +79,13 @@ def _monitored(view: ClusterView) -> Iterator[Gap]:
 
 def _writable(view: ClusterView) -> Iterator[Gap]:
     yield from _without_writer(view)
+    for writer in view.writers:
+        if writer.fails_writes:
+            yield Gap(writer.key, "its write probe fails")
+        if writer.tx_read_only:
+            yield Gap(writer.key, "new sessions start read-only", "SET GLOBAL tx_read_only = OFF there")
+        if writer.settings is not None and writer.settings.offline_mode:
+            yield Gap(writer.key, "it accepts only administrators", "SET GLOBAL offline_mode = OFF there")
     for server in view.in_order():
         if server.reading.last_check_valid and server.read_only is None:
             yield Gap(server.key, "read_only was not read")

@@ -83,7 +83,7 @@ def _attempt(attempt: recovery_pb2.Attempt) -> tuple[Cell, ...]:
     return (
         time_text(attempt.begin_time),
         until,
-        bad(code_for(attempt.what)),
+        bad(attempt.what),
         endpoint_text(attempt.instance) if attempt.HasField("instance") else attempt.cluster,
         attempt.by,
         warn(attempt.refusal),

@@ -44,6 +44,7 @@ from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.items import Scope, author
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
+from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -246,7 +247,7 @@ class Requests:
             way_out = finding.way_out or "a person"
             if known is not None and known.reading.last_seen_time is None:
                 way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
-            return f"no recovery exists for {finding.orchestrator_code}; to resolve it: {way_out}"
+            return f"no recovery exists for {code_for(finding.orchestrator_code)}; to resolve it: {way_out}"
         cluster_id = "" if known is None else known.cluster_id
         held = self._state.registry.maintenance_of(cluster_id, failed, utc_now())
         if held is None:

@@ -133,7 +133,7 @@ async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     attempt = recovery_pb2.Attempt(
         cluster=fleet[0].cluster_id,
         instance=fleet[0].endpoint,
-        what="DeadMaster",
+        what="dead-primary",
         by="automatic",
         refusal="BRAKE",
         reason="too many recoveries in a short time",
@@ -145,7 +145,7 @@ async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
         line = page.locator(".line li")
-        await expect(line).to_contain_text("Held back: DeadMaster, shop-1:3306")
+        await expect(line).to_contain_text("Held back: dead-primary, shop-1:3306")
         await expect(line).to_contain_text("too many recoveries in a short time")
         await expect(page.locator("main")).to_contain_text("the leading node started then")
 

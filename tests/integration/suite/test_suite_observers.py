@@ -78,7 +78,7 @@ async def nobody_acts_and_all_say_why(
     assert await leader.recoveries() == []
     assert await writable(tuple(fleet)) == [fleet.primary]
     attempts = await leader.recovery.ListAttempts(recovery_pb2.ListAttemptsRequest(), timeout=5)
-    assert ("DeadMaster", "OBSERVERS", False) in {
+    assert ("dead-primary", "OBSERVERS", False) in {
         (each.what, each.refusal, each.HasField("end_time")) for each in attempts.attempts
     }
 

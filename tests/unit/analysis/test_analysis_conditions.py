@@ -12,7 +12,7 @@ from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Downtime, Instance, Rewind
-from services.shared.topology.server import Flavor, SemiSync
+from services.shared.topology.server import Flavor, GreyState, SemiSync, ServerSettings, WriteProbeState
 from tests.unit.analysis.builders import START, State, a_primary, a_replica, a_topology, at, with_channel
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -104,6 +104,19 @@ def test_commit_that_waits_for_acknowledgements_is_not_errant(analyst: Analyst) 
     waiting = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=2, clients=2)
     for now in (0, 9):
         assert not untrue(analyst, now, replace(primary(now, 7), semi_sync=waiting), replica(now, 8, 8))
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"grey": GreyState(WriteProbeState.BLOCKED)},
+        {"tx_read_only": True},
+        {"settings": ServerSettings(offline_mode=True)},
+    ],
+    ids=lambda changes: next(iter(changes)),
+)
+def test_read_only_off_does_not_prove_that_clients_can_write(analyst: Analyst, changes: dict[str, Any]) -> None:
+    assert untrue(analyst, 0, replace(a_primary(), **changes)) == {"writable": "no-evidence pending"}
 
 
 def test_co_primaries_are_healthy(analyst: Analyst) -> None:

@@ -16,6 +16,7 @@ from typing import Final
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.topology.codes import code_for
 from services.shared.topology.key import InstanceKey
 
 KEPT: Final = 1_000
@@ -53,7 +54,7 @@ class Attempts:
             self._ongoing[key] = Attempt(
                 finding.cluster_id,
                 finding.instance,
-                finding.orchestrator_code,
+                code_for(finding.orchestrator_code),
                 AUTOMATIC,
                 finding.blocker.name,
                 finding.reason,

@@ -28,6 +28,7 @@ from services.recovery.core.gates.registry_gates import (
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
+from services.shared.topology.codes import code_for
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +81,7 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
             context.superseded,
             "repair that server; replicas that still replicate from it must be re-pointed",
         )
-    reason = f"no recovery exists for {finding.orchestrator_code}"
+    reason = f"no recovery exists for {code_for(finding.orchestrator_code)}"
     return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.way_out or "repair it by hand")
 
 
@@ -111,7 +112,7 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("switch", switch, "automatic recoveries are enabled"),
     Gate("maintenance", maintenance, "it is not in maintenance", lasting=True),
     Gate("downtime", downtime, "it is not in downtime", lasting=True),
-    Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {finding.orchestrator_code}"),
+    Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {code_for(finding.orchestrator_code)}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
     Gate("observers", observers, seen_by),
     Gate("throttle", throttle, "no IO thread was restarted there recently"),

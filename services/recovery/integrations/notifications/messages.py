@@ -20,6 +20,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.shared.mysql.gtid import abbreviated
+from services.shared.topology.codes import code_for
 from services.shared.topology.key import InstanceKey
 
 _MOST_TITLES: Final = 20
@@ -155,7 +156,7 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
         cluster,
         f"{cluster}: {blocked.instance} has failed, and NOTHING IS DONE: the recovery is blocked",
         (
-            f"Problem: {blocked.orchestrator_code} at {blocked.instance}{_since(begin_time)}.",
+            f"Problem: {code_for(blocked.orchestrator_code)} at {blocked.instance}{_since(begin_time)}.",
             f"Blocked, because {blocked.reason.rstrip('.')}.",
             f"To do: {to_do.rstrip('.')}. `primacy failover {cluster}` replaces a primary in spite of most blocks.",
         ),
