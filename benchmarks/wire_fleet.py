@@ -203,6 +203,7 @@ class WireFleet:
             "port": str(PORT),
             "executed": executed,
             "purged": "",
+            "Uptime": "86400",  # The recorded one would look like a restart at each full probe.
             "Executed_Gtid_Set": executed,
             "read_only": str(int(server.read_only)),
             "super_read_only": str(int(server.read_only)),

@@ -47,6 +47,8 @@ READS_AT_ONCE: Final = 32
 FULL_PASS_PERIOD_S: Final = 1.0
 FULL_PASS_SLICE: Final = 200
 """Instances that a full pass evaluates before it yields to other tasks: a few milliseconds."""
+REVIEW_SLICE: Final = 30
+"""The same for checks and conditions, which take up to 0.25 ms per instance."""
 _MOST_PROVED: Final = 500
 """Instances that are evaluated again each second. All of 3,000 took most of the processor time of analysis."""
 
@@ -241,7 +243,7 @@ class AnalysisApp:
             for _ in range(self._analyst.clusters_due):  # Later ones wait for the next pass.
                 if not self._analyst.clusters_due:
                     break
-                self._publish(self._analyst.review(self._clock(), FULL_PASS_SLICE))
+                self._publish(self._analyst.review(self._clock(), REVIEW_SLICE))
                 await asyncio.sleep(0)
             left = left or self._analyst.known()
             now, left = left[:_MOST_PROVED], left[_MOST_PROVED:]

@@ -94,7 +94,7 @@ class Analyst:
                 touched = set(filter(self._depends_on_positions, self._view.renew(changed)))
                 for instance in changed:
                     self._note(instance)
-                self._reviewer.note_moved(instance.key for instance in changed)
+                self._reviewer.note_moved(instance.cluster_id for instance in changed)
                 return self._judge(touched, now, review=False)
             case TopologySnapshot():
                 clusters = self._view.clusters.keys() | event.clusters.keys()

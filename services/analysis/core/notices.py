@@ -155,9 +155,9 @@ class Reviewer:
         self._due.update(instances[key].cluster_id for key in keys if key in instances)
         self._due.update(clusters)
 
-    def note_moved(self, keys: Iterable[InstanceKey]) -> None:
+    def note_moved(self, cluster_ids: Iterable[str]) -> None:
         """Schedule checks after readings in which only times and positions are new."""
-        self._moved.update((self._view.instances[key].cluster_id, None) for key in keys)
+        self._moved.update(dict.fromkeys(cluster_ids))
 
     def note_time(self, now: datetime, *, stale: bool) -> None:
         """Schedule the checks of clusters whose conditions change with time; `stale`: discovery is silent."""

@@ -158,11 +158,11 @@ def disagreements(analyst: Analyst, seconds: float) -> list[str]:
 def test_disagreement_that_lasts_is_a_finding_of_its_own_in_both_directions(analyst: Analyst) -> None:
     analyst.take_peer_message(N2, word(K.DEAD_PRIMARY), at(2), first=True)
     assert disagreements(analyst, 3.9) == []
-    assert disagreements(analyst, 4) == ["node1 finds NoProblem; node2 finds DeadMaster"]
+    assert disagreements(analyst, 4) == ["node1 finds no-problem; node2 finds dead-primary"]
     analyst.take(DIES, at(5))
     assert disagreements(analyst, 9) == []
     analyst.take_peer_message(N2, word(K.UNREACHABLE_PRIMARY), at(9), first=False)
-    assert disagreements(analyst, 20) == ["node1 finds DeadMaster; node2 finds UnreachableMaster"]
+    assert disagreements(analyst, 20) == ["node1 finds dead-primary; node2 finds UnreachableMaster"]
 
 
 def test_explain_shows_the_view_of_each_node(analyst: Analyst) -> None:

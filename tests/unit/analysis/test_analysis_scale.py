@@ -8,7 +8,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.app import FULL_PASS_SLICE
+from services.analysis.app import FULL_PASS_SLICE, REVIEW_SLICE
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta, TopologyProgress
 from services.shared.topology.reading_update import reading_update_of
@@ -45,7 +45,7 @@ def test_no_piece_of_a_full_pass_takes_long() -> None:
     ]
     analyst.note_doubts()
     while analyst.clusters_due:
-        spans.append(cpu_s(lambda: analyst.review(NOW, FULL_PASS_SLICE)))
+        spans.append(cpu_s(lambda: analyst.review(NOW, REVIEW_SLICE)))
     spans.append(cpu_s(analyst.reported))
     assert max(spans) < LONGEST_S
 

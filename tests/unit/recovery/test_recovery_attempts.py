@@ -35,7 +35,7 @@ def test_finding_that_is_held_back_is_one_attempt_from_its_begin_to_its_end() ->
     attempts.note_blocked([replace(BLOCKED, reason="still in downtime")], NOW + SECOND)
     (going_on,) = attempts.all()
     assert (going_on.begin_time, going_on.end_time, going_on.by) == (NOW, None, "automatic")
-    assert (going_on.what, going_on.refusal, going_on.reason) == ("DeadMaster", "DOWNTIME", "still in downtime")
+    assert (going_on.what, going_on.refusal, going_on.reason) == ("dead-primary", "DOWNTIME", "still in downtime")
     attempts.note_blocked([], NOW + 2 * SECOND)
     attempts.note_blocked([], NOW + 3 * SECOND)
     assert [each.end_time for each in attempts.all()] == [NOW + 2 * SECOND]
@@ -88,7 +88,7 @@ async def test_refused_request_and_finding_without_candidate_are_listed() -> Non
         told = {(each.what, each.by, each.refusal, each.cluster) for each in listed}
         assert told == {
             ("StartRecovery", "ada", "NO_ACTIONABLE_FINDING", CLUSTER),
-            ("DeadMaster", "automatic", "NO_PROMOTION_CANDIDATE", CLUSTER),
+            ("dead-primary", "automatic", "NO_PROMOTION_CANDIDATE", CLUSTER),
         }
         first = await servicer.ListAttempts(pb.ListAttemptsRequest(page_size=1), None)
         rest = await servicer.ListAttempts(pb.ListAttemptsRequest(page_token=first.next_page_token), None)
