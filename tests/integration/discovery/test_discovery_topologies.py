@@ -149,7 +149,8 @@ async def test_wrong_password_is_said_and_never_shown(lab: Lab, start_discovery:
     error = await refused(discovery.stub.Discover(pb.DiscoverRequest(endpoint=endpoint(fleet["p"].endpoint))))
     assert (error.code, error.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "ACCESS_DENIED")
     assert error.metadata["error_number"] == "1045"
-    assert (await discovery.topology()).instances == {}
+    (seed,) = (await discovery.topology()).instances.values()
+    assert (seed.reading.last_seen_time, seed.reading.error_number) == (None, 1045)
     assert await health_is(discovery, NOT_SERVING)
     assert "hunter2" not in f"{error}{discovery.output}"
 

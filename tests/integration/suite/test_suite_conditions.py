@@ -40,6 +40,8 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
         await assert_conditions(node, {"primary-rewound", "durability-reduced"})
         (rewound,) = (finding for finding in await node.findings() if finding.kind == pb.FINDING_KIND_PRIMARY_REWOUND)
         assert parse_gtid_set(flavor, rewound.gtid_set).count() == 3
+        preflight = await primacy("preflight", fleet["p"].endpoint, "--nodes", str(node.node))
+        assert (preflight.code, f"primary-rewound: {rewound.description}" in preflight.out) == (5, True), preflight
 
         node.kill()
         node.start()

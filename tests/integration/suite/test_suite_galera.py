@@ -16,7 +16,7 @@ from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.galera import form_galera
 from tests.support.lab.replication import is_replicating
-from tests.support.outcome import ENDED_WELL, name_of, source_of
+from tests.support.outcome import ENDED_WELL, assert_conditions, name_of, source_of
 from tests.support.recovery.lab_world import is_writable, rows
 from tests.support.suite import Suite, SuiteNode
 
@@ -56,6 +56,8 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
             lambda: one_cluster(node, 4), within=40, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs
         )
         await eventually(lambda: published(node), within=20, message=suite.logs)
+        await c.execute("CREATE TABLE app.more (id INT PRIMARY KEY)")
+        await assert_conditions(node, set())
 
         b.kill()
         (recovery,) = await eventually(

@@ -162,7 +162,7 @@ def test_disagreement_that_lasts_is_a_finding_of_its_own_in_both_directions(anal
     analyst.take(DIES, at(5))
     assert disagreements(analyst, 9) == []
     analyst.take_peer_message(N2, word(K.UNREACHABLE_PRIMARY), at(9), first=False)
-    assert disagreements(analyst, 20) == ["node1 finds dead-primary; node2 finds UnreachableMaster"]
+    assert disagreements(analyst, 20) == ["node1 finds dead-primary; node2 finds unreachable-primary"]
 
 
 def test_explain_shows_the_view_of_each_node(analyst: Analyst) -> None:
