@@ -148,8 +148,8 @@ def _advance_link(
         recent = mark.binlog_position_time is None or _read_time(mark) - mark.binlog_position_time <= lag
         if recent and position and mark.binlog_position and not mark.binlog_position.follows(position):
             return True
-        by_gtid = mark.flavor is replica.flavor and mark.executed_gtid_set and mark.gtid_mode in ("", "ON")
-        return bool(by_gtid) and not difference(mark.flavor, mark.executed_gtid_set, *gtid_sets)
+        by_gtid = mark.flavor is replica.flavor and mark.served_gtid_set and mark.gtid_mode in ("", "ON")
+        return bool(by_gtid) and not difference(mark.flavor, mark.served_gtid_set, *gtid_sets)
 
     executed, received = replica.executed_gtid_set, channel.received_gtid_set
     link.received.advance(source, lambda mark: reached(mark, channel.read_position, executed, received), replica, lag)
@@ -162,7 +162,7 @@ def _advance_cover(progress: Progress, replica: Instance, feeds: _Feeds, upstrea
     if len(feeds) < len(replica.sources) or {server.flavor for server in upstream} != {replica.flavor}:
         progress.covered, progress.extra = Pursuit(), ""
         return
-    known = [server.executed_gtid_set for server in upstream]
+    known = [server.served_gtid_set for server in upstream]
     # A commit that waits for further acknowledgements is in no executed set, for as long as it waits.
     known += [
         channel.received_gtid_set

@@ -67,7 +67,7 @@ def errant_gtids(
     dropped = [*ancestors, replica] if co_primary else list(ancestors)
     try:
         mine = parse_gtid_set(flavor, replica.executed_gtid_set)
-        theirs = [parse_gtid_set(flavor, source.executed_gtid_set) for source in sources]
+        theirs = [parse_gtid_set(flavor, source.served_gtid_set) for source in sources]
     except GtidFormatError as error:
         return Errant(unknown_reason=f"a GTID set cannot be parsed: {error}")
     return Errant(str(_without(mine, dropped, theirs)))

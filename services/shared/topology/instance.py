@@ -216,6 +216,11 @@ class Instance(Value, frozen=True):
         return tuple([channel.source for channel in self.channels if channel.names_source])
 
     @property
+    def served_gtid_set(self) -> str:
+        """The transactions that its replicas can have; on a Galera node `gtid_current_pos` lacks those of others."""
+        return self.binlog_gtid_position if self.group and self.binlog_gtid_position else self.executed_gtid_set
+
+    @property
     def channels_in_use(self) -> tuple[ReplicationChannel, ...]:
         """The channels, unless they are left over from the time as a replica."""
         return () if self.channels_left_over else self.channels
