@@ -83,9 +83,9 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:
-            yield Gap(writer.key, "new sessions start read-only", "SET GLOBAL tx_read_only = OFF there")
+            yield Gap(writer.key, "new sessions start read-only", "switch tx_read_only off there")
         if writer.settings is not None and writer.settings.offline_mode:
-            yield Gap(writer.key, "it accepts only administrators", "SET GLOBAL offline_mode = OFF there")
+            yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there")
     for server in view.in_order():
         if server.reading.last_check_valid and server.read_only is None:
             yield Gap(server.key, "read_only was not read")
