@@ -483,11 +483,6 @@ async def leader_first(suite: Suite) -> tuple[NodeAddress, ...]:
     return union(leading or filter(None, (node_of(status.leader) for status in statuses.values())), current)
 
 
-async def group_status(suite: Suite) -> consensus_pb2.GetStatusResponse:
-    """Return the status of the first member that responds, or raise `CtlError`."""
-    return await suite.first(GET_STATUS)
-
-
 async def blocked_findings(suite: Suite) -> list[recovery_pb2.BlockedFinding] | None:
     """Return the blocked findings from the leader's node, else from any other; None = no node responded."""
     call = RECOVERY.call(lambda stub: stub.ListBlockers, recovery_pb2.ListBlockersRequest(), passed_on=False)

@@ -7,6 +7,7 @@ as the current lag. Only its start and its end count as changes.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -30,6 +31,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster
 
+_DURATION: Final = re.compile(r"\b[\d.]{1,20} (?:ms|s|min|h)\b")
 _CHECKS: Final = tuple((kind, PROBLEMS[kind].check) for kind in NoticeKind)
 
 
@@ -96,7 +98,7 @@ class Notices:
         return self._by_cluster.get(cluster_id, ())
 
     def take(self, cluster_id: str, notices: Sequence[Notice], now: datetime) -> set[InstanceKey]:
-        """Replace the notices of a cluster; return the instances for which a notice started or ended."""
+        """Replace the notices of a cluster; return the instances for which a notice started, changed or ended."""
         before = self._by_cluster.get(cluster_id, ())
         since = {_identity(notice): notice.detect_time for notice in before}
         dated = tuple(replace(notice, detect_time=since.get(_identity(notice), now)) for notice in notices)
@@ -107,18 +109,23 @@ class Notices:
         elif before:
             del self._by_cluster[cluster_id]
         by_instance = _by_instance(dated)
-        for key in {notice.instance for notice in before} - by_instance.keys():
-            self._by_instance.pop(key, None)
-        self._by_instance.update(by_instance)
-        return {key for _, key, _, _ in {*map(_identity_with_marks, before)} ^ {*map(_identity_with_marks, dated)}}
+        differing = {*before} ^ {*dated}
+        for key in {notice.instance for notice in differing}:
+            # A server that has moved may already have notices in its new cluster.
+            elsewhere = [notice for notice in self._by_instance.pop(key, ()) if notice.cluster_id != cluster_id]
+            if held := (*elsewhere, *by_instance.get(key, ())):
+                self._by_instance[key] = held
+        old, new = ({*map(_without_durations, differing.intersection(side))} for side in (before, dated))
+        return {notice.instance for notice in old ^ new}
 
 
 def _identity(notice: Notice) -> tuple[NoticeKind, InstanceKey]:
     return notice.kind, notice.instance
 
 
-def _identity_with_marks(notice: Notice) -> tuple[NoticeKind, InstanceKey, str, bool]:
-    return notice.kind, notice.instance, notice.gtid_set, notice.downtimed
+def _without_durations(notice: Notice) -> Notice:
+    """Return what watchers must receive again if it changes. A lag changes with every probe, and would fill the log."""
+    return replace(notice, seen=_DURATION.sub("", notice.seen))
 
 
 def _by_instance(notices: Iterable[Notice]) -> Mapping[InstanceKey, tuple[Notice, ...]]:

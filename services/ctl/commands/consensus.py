@@ -5,6 +5,7 @@ The commands for a store start `python -m services.consensus.rescue`, which does
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -13,7 +14,7 @@ import typer
 from primacy.consensus.v1 import consensus_pb2 as pb
 
 from services.ctl.arguments import RequestIdOption, parse_optional_span, parse_request_id, parse_span, parse_uuid
-from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite, group_status, known_nodes
+from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite, known_nodes
 from services.ctl.failure import EXIT_CODES, CtlError, Exit
 from services.ctl.nodes import NodeAddress
 from services.ctl.output import OutputFormat
@@ -97,13 +98,11 @@ class RequestOptions(OptionGroup):
 
 async def leader_status(suite: Suite) -> pb.GetStatusResponse:
     """Return the leader's status, the most complete one, else that of another member, or raise `CtlError`."""
-    seen = await group_status(suite)
-    if seen.role == pb.ROLE_LEADER or not seen.leader.api_endpoint:
-        return seen
-    try:
-        return await suite.at(seen.leader.api_endpoint, GET_STATUS)
-    except CallFailed:
-        return seen
+    seen = await suite.first(GET_STATUS, await suite.current() or suite.nodes)
+    if seen.role != pb.ROLE_LEADER and seen.leader.api_endpoint:
+        with contextlib.suppress(CallFailed):
+            seen = await suite.at(seen.leader.api_endpoint, GET_STATUS)
+    return seen if seen.role == pb.ROLE_LEADER else await suite.first(GET_STATUS)
 
 
 async def find_member(suite: Suite, text: str) -> pb.Member:

@@ -485,7 +485,7 @@ def test_a_fenced_former_primary_can_rejoin() -> None:
     assert f"before {P.key} and has not" in told.seen
 
 
-def test_a_notice_keeps_its_begin_and_only_begin_and_end_are_changes() -> None:
+def test_a_notice_keeps_its_begin_and_a_new_lag_is_no_change() -> None:
     held = Notices()
     assert held.take("c1", notices(P, LAGS, R2), at(1)) == {R1.key}
     assert held.take("c1", notices(P, a_replica(1, lag=60), R2), at(2)) == set()
@@ -495,6 +495,16 @@ def test_a_notice_keeps_its_begin_and_only_begin_and_end_are_changes() -> None:
     assert held.take("c1", notices(P, R1, R2), at(3)) == {R1.key}
     assert not list(held.all())
     assert held.of(R1.key) == ()
+
+
+def test_notice_is_sent_again_with_another_cause_and_survives_a_move_to_another_cluster() -> None:
+    held = Notices()
+    (notice,) = notices(P, LAGS, R2)
+    held.take("c1", [replace(notice, cluster_id="c1")], at(1))
+    assert held.take("c1", [replace(notice, cluster_id="c1", seen="another cause")], at(2)) == {R1.key}
+    held.take("c2", [replace(notice, cluster_id="c2")], at(3))
+    held.take("c1", [], at(3))
+    assert held.of(R1.key) == tuple(held.all()) != ()
 
 
 def test_every_kind_is_rated_and_the_first_are_critical() -> None:
