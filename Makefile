@@ -118,8 +118,8 @@ console-picture: setup ## Draw the web console during a failover into docs/conso
 demo-picture: setup default-lab ## The same, drawn into docs/demo.svg
 	@$(PYTHON) -m demo --svg docs/demo.svg
 
-bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|telemetry] [INSTANCES=1000,3000]
-	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, console, alarms or sites" >&2; exit 2; }
+bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|telemetry] [INSTANCES=1000,3000]
+	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 
 simulate: SECONDS ?= 8

@@ -76,6 +76,7 @@ class Figures:
     outages_ms: list[float] = field(default_factory=list)
     phases_ms: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
     late_ms: list[float] = field(default_factory=list)
+    added_ms: list[float] = field(default_factory=list)
     routed_ms: list[float] = field(default_factory=list)
     returned_writes: list[float] = field(default_factory=list)
     returned_ms: list[float] = field(default_factory=list)
@@ -268,6 +269,7 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
             outage_ms = await eventually(lambda: routed.writer.outage_ms(primary.port), within=_OUTAGE_WITHIN_S)
             assert outage_ms is not None
             figures.routed_ms.append(outage_ms)
+            figures.added_ms.append(outage_ms - outage.duration_ns / 1e6)
         await asyncio.sleep(_AFTERWARDS_S)  # A time to watch for a second writer, not a wait for something.
     _collect(figures, outage, recovery, watch)
     figures.phases_ms["suspect"].append(_suspect_ms(recovery, killed))
@@ -309,6 +311,7 @@ def _report(figures: Figures, setup: Setup) -> None:
     mode, facts = setup.mode, {**figures.configuration, **median_usage(figures.usage), **setup.facts}
     report(BENCH, mode, "write_outage_ms", figures.outages_ms, **facts)
     report(BENCH, mode, "write_outage_behind_haproxy_ms", figures.routed_ms, **facts)
+    report(BENCH, mode, "added_by_haproxy_ms", figures.added_ms, **facts)
     report(BENCH, mode, "late_write_outage_ms", figures.late_ms, **facts)
     report(BENCH, mode, "writes_acknowledged_after_return", figures.returned_writes, **facts)
     report(BENCH, mode, "write_time_after_return_ms", figures.returned_ms, **facts)

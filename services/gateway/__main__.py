@@ -10,14 +10,16 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
+from services.gateway.addresses import Addresses
 from services.gateway.app import Gateway
 from services.gateway.authentication import Authentication
+from services.gateway.clusters import Clusters
 from services.gateway.console.console import Console
 from services.gateway.directory import DirectoryFollower
 from services.gateway.listener import HttpListener
 from services.gateway.orchestrator.api import OrchestratorApi
 from services.gateway.orchestrator.client import ServiceClient
-from services.gateway.routing import Replicas, Routing
+from services.gateway.routing import Routing
 from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_client import open_wide_channel
@@ -57,7 +59,9 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
             for name, endpoint in endpoints.items()
         }
         directory = DirectoryFollower(channels["consensus"])
-        routing = Routing(directory, Replicas(channels["discovery"]))
+        clusters, addresses = Clusters(directory, channels["discovery"]), Addresses(directory.notify_change)
+        stack.callback(addresses.close)
+        routing = Routing(directory, clusters, addresses)
         authentication = Authentication(settings, listener.port)
         tracing = Tracing.of(settings, "gateway")
         if tracing is not None:
@@ -67,14 +71,16 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
         console = Console(settings, channels)
         app = Gateway(settings, authentication, calls, methods, routing, orchestrator, console)
         async with asyncio.TaskGroup() as tasks:
-            following = tasks.create_task(directory.run())
+            followers = [tasks.create_task(directory.run()), tasks.create_task(clusters.run())]
             tasks.create_task(listener.serve(app))
             try:
                 yield listener.port
             finally:
                 console.stop()
+                routing.stop()
                 listener.stop()
-                following.cancel()
+                for follower in followers:
+                    follower.cancel()
 
 
 async def serve(settings: GatewaySettings) -> int:

@@ -28,7 +28,7 @@ from services.gateway.http import (
 from services.gateway.listener import CONNECTION
 from services.gateway.openapi import document
 from services.gateway.orchestrator.api import PREFIX, OrchestratorApi, acts
-from services.gateway.routing import Routing
+from services.gateway.routing import ROUTES, Routing
 from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.authorization import CallerCredentials
@@ -111,6 +111,8 @@ class Gateway:
         if request.path.startswith(PREFIX):
             presented.set(shown)
             return await self._orchestrator.answer(request, caller.name)
+        if request.path.startswith(ROUTES):
+            return await self._routing.stream(request, lambda: self._reader(shown) is not None, receive, send)
         response = await self._routing.answer(request)
         if response is not None:
             return response

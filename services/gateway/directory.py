@@ -1,7 +1,4 @@
-"""Keeps published primaries, failovers and the leader in memory, as reported by the consensus of this node.
-
-While the group has no leader, or consensus does not respond, the last published primary stays the primary.
-"""
+"""Keeps published primaries, failovers, policies and the leader in memory, as last reported by this node."""
 
 from __future__ import annotations
 
@@ -18,9 +15,14 @@ import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
+from primacy.topology.v1 import topology_pb2
 
+from services.shared.registry.client import RegistryClient
+from services.shared.registry.items import Registry
+from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
+from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
@@ -48,11 +50,14 @@ class PublishedPrimary:
     Attributes:
         endpoint: `host:port`, without brackets.
         epoch: Increases with every change of the primary.
+        former: Endpoints of earlier primaries.
     """
 
+    cluster_id: str
     alias: str
     endpoint: str
     epoch: int
+    former: frozenset[str]
 
 
 class DirectoryFollower:
@@ -68,7 +73,13 @@ class DirectoryFollower:
         self._by_name: dict[str, PublishedPrimary] = {}
         self._holders: dict[str, str] = {}
         """The cluster that each alias belongs to."""
-        self._changed = asyncio.Event()
+        self._items = RegistryClient(channel, "this node", _SILENCE)
+        self._policies = Registry().policies
+        self._failure_timeouts_s: dict[PublishedPrimary, float] = {}
+        self.next_change = asyncio.Event()
+        """Set, and then replaced, when a route changes."""
+        self.leader_contact_at: float | None = None
+        """Monotonic time of the last contact of this node with a leader; None = none since the gateway started."""
         self._known = False
         self._heard_at = 0.0
         self._staleness_s = 0.0
@@ -88,6 +99,14 @@ class DirectoryFollower:
             for endpoint, epoch in self._replaced.values()
         )
 
+    def failure_timeout_s(self, primary: PublishedPrimary) -> float:
+        """Return how long the other nodes wait for a silent primary before they replace it."""
+        if primary not in self._failure_timeouts_s:
+            host, _, port = primary.endpoint.rpartition(":")
+            policy = effective_policy(self._policies, Policy(), primary.cluster_id, InstanceKey(host, int(port)))
+            self._failure_timeouts_s[primary] = policy.failure_timeout.total_seconds()
+        return self._failure_timeouts_s[primary]
+
     @property
     def problem(self) -> str:
         """Why the directory may be old; empty = it is current."""
@@ -104,26 +123,24 @@ class DirectoryFollower:
     def is_known(self) -> bool:
         return self._known
 
-    async def change(self, within_s: float) -> None:
-        """Wait until a primary has changed, or a failover has begun or ended, for a limited time."""
-        changed = self._changed
-        try:
-            async with asyncio.timeout(within_s):
-                await changed.wait()
-        except TimeoutError:
-            return
-
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_repeat(self._follow_primaries))
             tasks.create_task(_repeat(self._follow_failovers))
             tasks.create_task(_repeat(self._follow_leader))
+            tasks.create_task(_repeat(self._follow_policies))
+
+    async def _follow_policies(self) -> None:
+        async for registry in self._items.watch():
+            self._policies, self._failure_timeouts_s = registry.policies, {}
 
     async def _follow_primaries(self) -> None:
         first = True
         call = self._registry.WatchPrimaries(pb.WatchPrimariesRequest())
         async for message in follow(call, "consensus", _SILENCE):
             self._heard_at, self._staleness_s = time.monotonic(), message.staleness.ToTimedelta().total_seconds()
+            if self._staleness_s <= _STALE_S:
+                self.leader_contact_at = self._heard_at - self._staleness_s
             if first:
                 self._by_id, first, self._known = {}, False, True
             if message.changed:
@@ -144,15 +161,19 @@ class DirectoryFollower:
         }
         primaries = {
             primary.cluster_id: PublishedPrimary(
-                primary.alias, f"{primary.endpoint.host}:{primary.endpoint.port}", primary.epoch
+                primary.cluster_id,
+                primary.alias,
+                endpoint_text(primary.endpoint),
+                primary.epoch,
+                frozenset(endpoint_text(former.endpoint) for former in primary.former),
             )
             for primary in self._by_id.values()
         }
         self._by_name = {alias: primaries[holder] for alias, holder in self._holders.items()} | primaries
-        self._notify_change()
+        self.notify_change()
 
-    def _notify_change(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
+    def notify_change(self) -> None:
+        changed, self.next_change = self.next_change, asyncio.Event()
         changed.set()
 
     async def _follow_failovers(self) -> None:
@@ -165,7 +186,7 @@ class DirectoryFollower:
                     known[record.recovery_id] = plain(record.failed_instance), recovery.epoch
             if known != self._replaced:
                 self._replaced = dict(known)
-                self._notify_change()
+                self.notify_change()
 
     async def _follow_leader(self) -> None:
         try:
@@ -182,6 +203,11 @@ def _replaces_primary(recovery: recovery_pb2.Recovery) -> bool:
     promoted. Applications that still reach the old primary must not lose it to each of these attempts.
     """
     return recovery.kind in _FAILOVERS and recovery.HasField("successor") and not recovery.error
+
+
+def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
+    """Return `host:port`, without brackets."""
+    return f"{endpoint.host}:{endpoint.port}"
 
 
 def plain(instance: str) -> str:

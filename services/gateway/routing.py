@@ -1,173 +1,142 @@
-"""Health checks of load balancers: whether an instance is the primary of its cluster, or a replica that is fit to read.
+"""Answers load balancers from memory: health checks of single instances, and a stream with the routes of clusters.
 
-A check usually asks again and again. HAProxy can wait instead: with `wait=1s`, and its header `X-Haproxy-Server-State`,
-the response is sent as soon as the state differs from HAProxy's. So HAProxy learns of a new primary within
-milliseconds, with one request per second. Replicas are read from discovery only while load balancers ask about them.
+`docs/http.md#load-balancers` describes both.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
 from datetime import timedelta
-from typing import Any, Final
+from typing import Final
+from urllib.parse import quote, unquote
 
-import grpc
-from primacy.discovery.v1 import discovery_pb2 as pb
-from primacy.discovery.v1 import discovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
-
-from services.gateway.directory import DirectoryFollower, plain
-from services.gateway.http import Request, Response
+from services.gateway.addresses import Addresses
+from services.gateway.clusters import Clusters, Standing
+from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
+from services.gateway.evidence import problem_of
+from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
 from services.shared.runtime.values import parse_duration
 
-_LONGEST_WAIT_S: Final = 30.0
-_STATE: Final = "x-haproxy-server-state"
-_UP: Final = "UP"
+ROUTES: Final = "/routes/"
 _MAX_LAG: Final = "10s"
-_LOOK_S: Final = 0.25
-"""Interval at which a waiting check evaluates a replica."""
+_HEARTBEAT_S: Final = 1.0
+_MOST_CLUSTERS: Final = 200
+"""The names in a request of HAProxy must fit into its buffer of 16 KB."""
 
 
 class Routing:
-    """Answers health checks from memory."""
+    """Answers health checks and streams routes."""
 
-    def __init__(self, directory: DirectoryFollower, replicas: Replicas) -> None:
+    def __init__(self, directory: DirectoryFollower, clusters: Clusters, addresses: Addresses) -> None:
         self._directory = directory
-        self._replicas = replicas
+        self._clusters = clusters
+        self._addresses = addresses
+        self._stopping = False
 
     async def answer(self, request: Request) -> Response | None:
-        """Return the response; None for a path that load balancers do not use."""
+        """Return the response to a health check; None for any other path."""
         kind, _, cluster = request.path.lstrip("/").partition("/")
+        instance = plain(request.query.get("instance", ""))
         match kind:
             case "health" if not cluster:
                 problem = self._directory.problem
                 return _verdict(not problem, problem or "serving")
             case "leader" if not cluster:
                 return _verdict(self._directory.leads, f"leader: {self._directory.leader or 'none'}")
-            case "primary" | "replica" if cluster:
-                return await self._instance(request, cluster, is_primary=kind == "primary")
+            case "primary" if cluster:
+                return await self._primary(cluster, instance)
+            case "replica" if cluster:
+                try:
+                    max_lag = parse_duration(request.query.get("max_lag", _MAX_LAG))
+                except ValueError as error:
+                    return Response(400, f"{error}\n".encode())
+                return await self._replica(cluster, instance, max_lag)
         return None
 
-    async def _instance(self, request: Request, cluster: str, *, is_primary: bool) -> Response:
+    async def _primary(self, name: str, instance: str) -> Response:
+        primary = self._directory.primary_of(name)
+        if primary is None:
+            return _verdict(False, f"{name} has no published primary")
+        cluster = self._clusters.of(primary)
+        match cluster.standing(primary):
+            case Standing.UNVERIFIED if not cluster.evaluated.is_set():
+                await cluster.evaluated.wait()
+                return await self._primary(name, instance)
+            case Standing.REPLACED | Standing.ABANDONED:
+                return _verdict(False, f"{primary.endpoint} is being replaced")
+            case Standing.DOUBTFUL:
+                return _verdict(False, f"this node has no leader, and cannot confirm the primary: {cluster.doubt}")
+        if not instance:
+            return _verdict(True, primary.endpoint)
+        text = f"the primary of {primary.alias} is {primary.endpoint}, epoch {primary.epoch}"
+        return _verdict(instance == primary.endpoint, text)
+
+    async def _replica(self, name: str, instance: str, max_lag: timedelta) -> Response:
+        primary = self._directory.primary_of(name)
+        if primary is None:
+            return _verdict(False, f"{name} has no published primary")
+        cluster = self._clusters.of(primary)
+        await cluster.evaluated.wait()
+        if cluster.members is None:
+            return _verdict(False, f"the discovery service of this node has not reported {name} yet")
+        if instance not in cluster.members:
+            return _verdict(False, f"{instance} is not a replica of {name}")
+        problem = problem_of(cluster.members[instance], max_lag)
+        return _verdict(not problem, f"{instance} {problem or 'replicates'}")
+
+    async def stream(
+        self, request: Request, is_allowed: Callable[[], bool], receive: Receive, send: Send
+    ) -> Response | None:
+        """Send routes until the client disconnects or its access is revoked, or return a refusal."""
+        names = [unquote(name) for name in request.raw_path.removeprefix(ROUTES).split("/")]
+        if len(names) > _MOST_CLUSTERS:
+            return Response(400, f"a stream can have at most {_MOST_CLUSTERS} clusters\n".encode())
         try:
-            wait_s = min(parse_duration(request.query.get("wait", "0s")).total_seconds(), _LONGEST_WAIT_S)
             max_lag = parse_duration(request.query.get("max_lag", _MAX_LAG))
         except ValueError as error:
             return Response(400, f"{error}\n".encode())
-        instance, state = request.query.get("instance", ""), request.headers.get(_STATE, "")
-        deadline = time.monotonic() + (wait_s if state else 0)
-        while True:
-            if is_primary:
-                response = self._primary(cluster, instance)
-            else:
-                response = _verdict(*await self._replicas.verdict(cluster, instance, max_lag))
-            left_s = deadline - time.monotonic()
-            if left_s <= 0 or (response.status == 200) is not state.startswith(_UP):
-                return response
-            await self._directory.change(left_s if is_primary else min(left_s, _LOOK_S))
+        await read_body(receive)
+        headers = [(b"content-type", b"text/plain; charset=utf-8"), (b"cache-control", b"no-store")]
+        await send({"type": "http.response.start", "status": 200, "headers": headers})
+        await while_connected(receive, self._send_routes(names, max_lag, is_allowed, send))
+        return None
 
-    def _primary(self, cluster: str, instance: str) -> Response:
-        primary = self._directory.primary_of(cluster)
-        if primary is None:
-            return _verdict(False, f"{cluster} has no published primary")
-        if self._directory.is_replaced(primary):
-            return _verdict(False, f"{primary.endpoint} is being replaced")
-        if not instance:
-            return _verdict(True, primary.endpoint)
-        words = f"the primary of {primary.alias} is {primary.endpoint}, epoch {primary.epoch}"
-        return _verdict(plain(instance) == primary.endpoint, words)
+    def stop(self) -> None:
+        """End all streams."""
+        self._stopping = True
+        self._directory.notify_change()
 
+    async def _send_routes(
+        self, names: Sequence[str], max_lag: timedelta, is_allowed: Callable[[], bool], send: Send
+    ) -> None:
+        while is_allowed() and not self._stopping:
+            changed = self._directory.next_change
+            lines, interval_s = [], _HEARTBEAT_S
+            for name in names:
+                if primary := self._directory.primary_of(name):
+                    # A report from across a cut must expire before the local gateway withdraws the primary.
+                    valid_s = self._directory.failure_timeout_s(primary) / 2
+                    interval_s = min(interval_s, valid_s / 3)
+                    lines.append(f"{quote(name, safe=':')} {valid_s:g} {self._route(primary, max_lag)} ;\n")
+            await send({"type": "http.response.body", "body": "".join(lines).encode() or b"\n", "more_body": True})
+            with contextlib.suppress(TimeoutError):
+                # All streams wake up together, which costs less than a turn of the loop for each.
+                async with asyncio.timeout(interval_s - time.monotonic() % interval_s):
+                    await changed.wait()
+        await send({"type": "http.response.body", "body": b""})
 
-def _verdict(is_up: bool, words: str) -> Response:
-    """Return 200 or 503. The header proves to load balancers that a gateway has answered, not a proxy before it."""
-    return Response(200 if is_up else 503, f"{words}\n".encode(), headers=((b"primacy", b"gateway"),))
-
-
-_FRESH_S: Final = 0.5
-"""How old an answer may be."""
-_TIMEOUT_S: Final = 2.0
-_MOST_CLUSTERS: Final = 1_000
-_MOST_INSTANCES: Final = 500
-
-
-@dataclass
-class _Known:
-    """The last reading of a cluster."""
-
-    read_at: float = float("-inf")
-    replicas: dict[str, topology_pb2.Instance] = field(default_factory=dict)
-    problem: str = ""
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    def _route(self, primary: PublishedPrimary, max_lag: timedelta) -> str:
+        cluster = self._clusters.of(primary)
+        members = cluster.members or {}
+        # Every member is resolved, so that the address is known when it is promoted.
+        servers = {name: f"{quote(name, safe=':')}={self._addresses.of(name)}" for name in (primary.endpoint, *members)}
+        fields = [primary.cluster_id, str(primary.epoch), cluster.standing(primary), servers.pop(primary.endpoint)]
+        replicas = [server for name, server in servers.items() if not problem_of(members[name], max_lag)]
+        return " ".join(fields + (replicas if members else ["?"]))
 
 
-class Replicas:
-    """Decides from the last readings of discovery which replicas are fit to read."""
-
-    def __init__(self, channel: grpc.aio.Channel) -> None:
-        self._stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
-        self._clusters: dict[str, _Known] = {}
-
-    async def verdict(self, cluster: str, instance: str, max_lag: timedelta) -> tuple[bool, str]:
-        """Return whether an instance is a replica that applications may read from, and the reason.
-
-        While discovery does not respond, its last readings apply: otherwise all readers would lose their servers.
-        """
-        if cluster not in self._clusters and len(self._clusters) >= _MOST_CLUSTERS:
-            del self._clusters[next(iter(self._clusters))]
-        known = self._clusters.setdefault(cluster, _Known())
-        if time.monotonic() - known.read_at > _FRESH_S:
-            async with known.lock:
-                if time.monotonic() - known.read_at > _FRESH_S:
-                    await self._read(cluster, known)
-        replica = known.replicas.get(plain(instance))
-        if replica is None:
-            return False, known.problem or f"{instance} is not a replica of {cluster}"
-        problem = problem_of(replica, max_lag)
-        return not problem, f"{instance} {problem or 'replicates'}"
-
-    async def _read(self, cluster: str, known: _Known) -> None:
-        request = pb.ListInstancesRequest(cluster=cluster, page_size=_MOST_INSTANCES)
-        try:
-            response: Any = await self._stub.ListInstances(request, timeout=_TIMEOUT_S)
-            known.replicas = {
-                f"{instance.endpoint.host}:{instance.endpoint.port}": instance
-                for instance in response.instances
-                if instance.channels
-            }
-            known.problem = ""
-        except grpc.aio.AioRpcError as error:
-            known.problem = error.details() or error.code().name
-            if error.code() is grpc.StatusCode.NOT_FOUND:
-                known.replicas = {}
-        known.read_at = time.monotonic()
-
-
-def problem_of(replica: topology_pb2.Instance, max_lag: timedelta) -> str:
-    """Return why applications should not read from a replica; empty = they may. A lag that is not known is too high."""
-    reading = replica.reading
-    if not (reading.last_check_valid or reading.outdated):
-        return "does not respond"
-    if replica.HasField("downtime"):
-        return "is in downtime"
-    for channel in replica.channels:
-        lag = _lag(channel)
-        if channel.sql_state != topology_pb2.THREAD_STATE_ON or lag is None:
-            return "does not replicate"
-        if lag > max_lag:
-            return f"lags by {lag.total_seconds():.0f} s"
-    return ""
-
-
-def _lag(channel: topology_pb2.ReplicationChannel) -> timedelta | None:
-    """Return how old the data may be; None = not known.
-
-    While the source is down, servers report no lag. Until the replica is re-pointed, its data is as old as the last
-    heartbeat: readers need not leave all replicas during a failover.
-    """
-    if channel.HasField("lag"):
-        return channel.lag.ToTimedelta()
-    if channel.io_state == topology_pb2.THREAD_STATE_CONNECTING and channel.HasField("heartbeat_age"):
-        return channel.heartbeat_age.ToTimedelta()
-    return None
+def _verdict(is_up: bool, text: str) -> Response:
+    return Response(200 if is_up else 503, f"{text}\n".encode())

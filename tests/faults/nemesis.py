@@ -207,7 +207,7 @@ class Nemesis:
         await self._rotate(primary, self._sites.credentials.replication.user)
 
     async def add_replica(self, primary: Server) -> None:
-        """Add a fresh clone. The configuration of HAProxy is generated again only by the next repair."""
+        """Add a fresh clone, which the configuration of HAProxy does not list."""
         sites = self._sites
         if len(sites.servers) < _MOST_SERVERS:
             site = self._chance.choice(SITES)

@@ -46,7 +46,6 @@ async def restore(sites: Sites, checker: Checker) -> bool:
     """Clone the servers that do not replicate or have other rows; return whether the cluster is complete again."""
     primary = await sites.primary()
     sites.direct.address = primary.host.address
-    await sites.update_proxies()
     replicas = [server for server in sites.servers if server is not primary]
     broken = [replica for replica in replicas if not await _is_intact(replica, primary)]
     semi_sync = f"rpl_semi_sync_{'master' if primary.mariadb else 'source'}_enabled"

@@ -49,7 +49,7 @@ async def behind_haproxy(suite: Suite, fleet: Fleet) -> AsyncIterator[Routed]:
     port = ports_in_a_row(3)
     gateways = Gateways(tuple(node.node.endpoint(Service.GATEWAY) for node in suite.nodes), port + 2)
     cluster = RoutedCluster(name, tuple((each.host, each.port) for each in fleet))
-    text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s")
+    text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:
         async with HaProxy(text, Path(directory)) as proxy:
             with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app) as writer:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -15,7 +16,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import Service
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, command
-from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
+from services.ctl.views.haproxy import SCRIPT, STATE_FILE, Gateways, RoutedCluster, configuration, script
 from services.shared.runtime.values import parse_host_port
 
 app = typer.Typer(name="routing", help="Configurations of load balancers.", no_args_is_help=True)
@@ -32,8 +33,9 @@ async def haproxy(
             help="HOST:PORT for the first primary; its replicas, and further clusters, have the ports after it.",
         ),
     ] = "127.0.0.1:3306",
-    check_port: Annotated[int, typer.Option(min=1, max=65535, help="Port on loopback for the health checks.")] = 14059,
+    relay_port: Annotated[int, typer.Option(min=1, max=65535, help="Port on loopback that the script uses.")] = 14059,
     max_lag: Annotated[str, typer.Option(metavar="DURATION", help="Highest lag of a replica to read from.")] = "10s",
+    state_file: Annotated[Path, typer.Option(metavar="FILE", help="Where HAProxy saves the last routes.")] = STATE_FILE,
     certificate: Annotated[
         Path | None, typer.Option(metavar="FILE", help="With TLS: certificate and key for HAProxy, in one PEM file.")
     ] = None,
@@ -43,8 +45,8 @@ async def haproxy(
 ) -> None:
     """Print an HAProxy configuration that routes applications to the primary and the replicas of clusters.
 
-    HAProxy learns of a new primary from the gateways of the nodes within milliseconds. Generate the configuration again
-    when instances have been added.
+    HAProxy also needs the output of `primacy routing haproxy-script`. It then follows the gateways of the nodes, also
+    to instances that are added later.
     """
     parse_seconds(max_lag)
     try:
@@ -56,11 +58,18 @@ async def haproxy(
     backends = await asyncio.gather(*(_cluster(session.suite, name) for name in clusters))
     gateways = Gateways(
         tuple([node.endpoint(Service.GATEWAY) for node in await known_nodes(session.suite)]),
-        check_port,
+        relay_port,
         "" if certificate is None else f" ssl verify required ca-file {ca_file} crt {certificate}",
     )
-    text = configuration(gateways, backends, listen, max_lag)
+    text = configuration(gateways, backends, listen, max_lag, state_file)
     print(json_line({"configuration": text}) if session.output is OutputFormat.JSON else text, end="")
+    print(f"In the directory of this configuration, run: primacy routing haproxy-script > {SCRIPT}", file=sys.stderr)
+
+
+@command(app, "haproxy-script")
+def haproxy_script() -> None:
+    """Print the Lua script that the HAProxy configuration loads. Save it in the same directory, as primacy.lua."""
+    print(script(), end="")
 
 
 async def _cluster(suite: Suite, name: str) -> RoutedCluster:

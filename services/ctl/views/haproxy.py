@@ -1,28 +1,32 @@
-"""The configuration of HAProxy for clusters; pure."""
+"""The configuration of HAProxy for clusters, and the script that it loads."""
 
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
+from importlib import resources
+from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-_WAIT: Final = "1s"
+SCRIPT: Final = "primacy.lua"
+STATE_FILE: Final = Path("/var/lib/haproxy/primacy.routes")
 
 
 @dataclass(frozen=True, slots=True)
 class Gateways:
-    """The gateways that HAProxy asks.
+    """The gateways that HAProxy follows.
 
     Attributes:
         endpoints: `host:port` of each.
-        check_port: Port on loopback at which HAProxy itself passes health checks on to one of them.
+        relay_port: Port on loopback through which the script reaches them.
         tls: Parameters of their servers for TLS, with a leading space; empty = without.
     """
 
     endpoints: tuple[str, ...]
-    check_port: int
+    relay_port: int
     tls: str = ""
 
 
@@ -34,24 +38,32 @@ class RoutedCluster:
     instances: tuple[tuple[str, int], ...]
 
 
-def configuration(gateways: Gateways, clusters: Sequence[RoutedCluster], listen: str, max_lag: str) -> str:
+def script() -> str:
+    """Return the Lua script, which is the same for every configuration."""
+    return resources.files("services.ctl.views").joinpath(SCRIPT).read_text(encoding="utf-8")
+
+
+def configuration(
+    gateways: Gateways, clusters: Sequence[RoutedCluster], listen: str, max_lag: str, state_file: Path
+) -> str:
     """Return the configuration; `listen` is for the first primary, everything else has the ports after it."""
     host, _, port = listen.rpartition(":")
-    first = int(port)
-    parts = [_GENERAL.format(port=gateways.check_port, servers=_gateway_servers(gateways))]
+    names, sections = [], []
     for number, cluster in enumerate(clusters):
-        name, path = (
-            re.sub(r"[^\w.:-]", "_", cluster.name, flags=re.ASCII),
-            quote(cluster.name, safe=":").replace("%", "%%"),
-        )
+        name, path = re.sub(r"[^\w.:-]", "_", cluster.name, flags=re.ASCII), quote(cluster.name, safe=":")
         servers = "\n".join(f"    server {_server(*instance)}" for instance in cluster.instances)
-        values = {"name": name, "path": path, "port": gateways.check_port, "servers": servers, "wait": _WAIT}
-        primary, replicas = (f"{host}:{first + 2 * number + offset}" for offset in (0, 1))
-        parts += [
-            _PRIMARY.format(listen=primary, **values),
-            _REPLICAS.format(listen=replicas, max_lag=max_lag, **values),
-        ]
-    return "\n".join(parts)
+        writes, reads = (f"{host}:{int(port) + 2 * number + offset}" for offset in (0, 1))
+        names.append(f"{name}={path}")
+        sections.append(_CLUSTER.format(name=name, path=path, servers=servers, writes=writes, reads=reads))
+    general = _GENERAL.format(
+        clusters=shlex.quote(" ".join(names)),
+        max_lag=quote(max_lag),
+        port=gateways.relay_port,
+        state_file=shlex.quote(str(state_file)),
+        script=SCRIPT,
+        servers=_gateway_servers(gateways),
+    )
+    return "\n".join((general, *sections))
 
 
 def _gateway_servers(gateways: Gateways) -> str:
@@ -61,77 +73,72 @@ def _gateway_servers(gateways: Gateways) -> str:
 
 
 def _server(host: str, port: int) -> str:
-    """Return name and address of a server. The name is sent to the gateway, which expects it without brackets."""
+    """Return name and address of a server. The name is the one in routes, which have no brackets."""
     return f"{host}:{port} {f'[{host}]' if ':' in host else host}:{port}"
 
 
 _GENERAL: Final = """\
-# Made by `primacy routing haproxy`.
+# Made by `primacy routing haproxy`. In the same directory, run: primacy routing haproxy-script > {script}
+global
+    setenv PRIMACY_CLUSTERS {clusters}
+    setenv PRIMACY_MAX_LAG {max_lag}
+    setenv PRIMACY_RELAY_PORT {port}
+    # The last routes, for a start while no gateway responds. HAProxy must be able to create files in this directory.
+    setenv PRIMACY_STATE_FILE {state_file}
+    # The script must not be interrupted while it changes servers.
+    tune.lua.forced-yield 1000000
+    default-path config
+    lua-load {script}
+    default-path current
+
 defaults
+    mode tcp
     timeout connect 1s
     # As long as MySQL keeps idle connections (wait_timeout).
     timeout client 8h
     timeout server 8h
+    # A name that cannot be resolved does not prevent a start. No host has this address (RFC 5737).
+    default-server init-addr libc,192.0.2.1
 
-# Health checks pass through here, so that any gateway can answer them. While none responds, servers keep their state:
-# the loss of all nodes does not stop a healthy primary.
+# The script reads a stream of routes from each gateway through this relay.
 listen primacy_gateways
     mode http
-    # All checks ask the same gateway, so that they agree.
-    balance first
     bind 127.0.0.1:{port}
-    timeout connect 200ms
+    option http-no-delay
+    retries 0
+    timeout connect 3s
     timeout client 5s
-    timeout server 3s
-    option httpchk GET /health
-    option httpclose
-    http-reuse never
-    retries 2
-    option redispatch 1
-    retry-on conn-failure empty-response response-timeout
-    http-request set-var(txn.state) req.hdr(x-haproxy-server-state)
-    http-after-response set-status 200 if {{ var(txn.state) -m beg UP }} !{{ res.hdr(primacy) -m found }}
-    default-server check inter 500ms fastinter 100ms fall 1 rise 1 init-addr last,libc,none
+    timeout server 5s
+    http-request deny unless {{ path_beg /routes/ }}
+    use-server %[req.hdr(primacy-gateway)] if TRUE
 {servers}
 """
 
-_PRIMARY: Final = """\
+_CLUSTER: Final = """\
 frontend {name}
-    mode tcp
-    bind {listen}
-    # During a change, two servers can be up for some milliseconds: no connection is accepted then.
-    tcp-request connection reject if {{ nbsrv({name}_primary) gt 1 }}
+    bind {writes}
+    tcp-request inspect-delay 3s
+    tcp-request content lua.primacy_await_route {path} if {{ nbsrv({name}_primary) eq 0 }}
     default_backend {name}_primary
 
 backend {name}_primary
-    mode tcp
     # HAProxy would wait a second before it tries a dead primary again, and hold up the application meanwhile.
     retries 0
-    timeout check 4s
-    option httpchk
-    # The gateway answers when the state has changed, or after {wait}.
-    http-check send-state
-    http-check send meth GET uri-lf "/primary/{path}?instance=%[srv_name]&wait={wait}"
-    http-check expect status 200
-    default-server check addr 127.0.0.1 port {port} inter 20ms fall 1 rise 1 init-addr last,libc,none
-    default-server on-marked-down shutdown-sessions
+    # The script enables servers. It uses the spare ones for instances that are added later.
+    default-server disabled
 {servers}
-"""
+    server-template spare 2 192.0.2.1:3306
 
-_REPLICAS: Final = """\
 frontend {name}_read
-    mode tcp
-    bind {listen}
+    bind {reads}
+    tcp-request inspect-delay 3s
+    tcp-request content lua.primacy_await_route {path} if {{ nbsrv({name}_replicas) eq 0 }}
     default_backend {name}_replicas
 
 backend {name}_replicas
-    mode tcp
     balance leastconn
-    timeout check 4s
-    option httpchk
-    http-check send-state
-    http-check send meth GET uri-lf "/replica/{path}?instance=%[srv_name]&wait={wait}&max_lag={max_lag}"
-    http-check expect status 200
-    default-server check addr 127.0.0.1 port {port} inter 20ms fall 1 rise 1 init-addr last,libc,none
+    option redispatch 1
+    default-server disabled
 {servers}
+    server-template spare 32 192.0.2.1:3306
 """

@@ -1,4 +1,4 @@
-"""A real HAProxy asks a gateway. Its servers only return their names: databases are tested by the haproxy suite."""
+"""A real HAProxy follows two gateways. Its servers only return their ports: the haproxy suite has real databases."""
 
 from __future__ import annotations
 
@@ -6,39 +6,18 @@ import asyncio
 import tempfile
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
-
-from primacy.consensus.v1 import consensus_pb2
-from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from tests.support.eventually import eventually
+from tests.support.http import fetch
 from tests.support.lab.haproxy import HaProxy
 from tests.support.lab.ports import ports_in_a_row
-from tests.support.scripted_node import ScriptedNode
+from tests.support.scripted_routes import CLUSTER, HOST, RoutingNode
 
-_HOST = "127.0.0.1"
-
-
-def _endpoint(port: int) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=_HOST, port=port)
-
-
-def _published(port: int, epoch: int) -> consensus_pb2.WatchPrimariesResponse:
-    primary = consensus_pb2.Primary(cluster_id="c1", alias="shop", endpoint=_endpoint(port), epoch=epoch)
-    return consensus_pb2.WatchPrimariesResponse(revision=epoch, changed=[primary])
-
-
-def _failover(failed: int, chosen: int | None = None) -> consensus_pb2.WatchRecordsResponse:
-    successor = None if chosen is None else _endpoint(chosen)
-    recovery = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, successor=successor)
-    record = consensus_pb2.RecoveryRecord(
-        recovery_id="1", failed_instance=f"{_HOST}:{failed}", open=True, data=recovery.SerializeToString()
-    )
-    return consensus_pb2.WatchRecordsResponse(changed=[record])
+_FAILURE_TIMEOUT_S = 4
 
 
 @asynccontextmanager
@@ -46,11 +25,11 @@ async def _server(port: int) -> AsyncIterator[None]:
     """Return the port to each line of a client."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while await reader.readline():
-            writer.write(f"{port}\n".encode())
-        writer.close()
+        with closing(writer), suppress(ConnectionError):
+            while await reader.readline():
+                writer.write(f"{port}\n".encode())
 
-    async with await asyncio.start_server(answer, _HOST, port):
+    async with await asyncio.start_server(answer, HOST, port):
         yield
 
 
@@ -64,7 +43,7 @@ class _Application:
     async def reaches(self) -> int | None:
         """Return the server of the connection; None if it was closed, or refused."""
         try:
-            self._streams = self._streams or await asyncio.open_connection(_HOST, self._port)
+            self._streams = self._streams or await asyncio.open_connection(HOST, self._port)
             self._streams[1].write(b"?\n")
             if line := await self._streams[0].readline():
                 return int(line)
@@ -78,36 +57,139 @@ class _Application:
             self._streams[1].close()
             self._streams = None
 
+    async def moves_to(self, server: int | None) -> None:
+        async def is_reached() -> bool:
+            return await self.reaches() == server
+
+        await eventually(is_reached, within=20)
+
+    async def stays_on(self, server: int | None, seconds: float) -> None:
+        until = time.monotonic() + seconds
+        while time.monotonic() < until:
+            assert await self.reaches() == server
+            await asyncio.sleep(0.02)
+
+
+@dataclass
+class _Site:
+    """An HAProxy whose configuration lists the first two of three servers. Closing a `running` stops that node."""
+
+    servers: tuple[int, ...]
+    nodes: list[RoutingNode]
+    running: list[AsyncExitStack]
+    gateways: list[int]
+    proxy: HaProxy
+    state_file: Path
+    writer: _Application
+    reader: _Application
+
+
+@asynccontextmanager
+async def _site(host: str = HOST) -> AsyncIterator[_Site]:
+    entry = ports_in_a_row(6)
+    servers = tuple(range(entry + 3, entry + 6))
+    nodes = [RoutingNode(servers[:2], _FAILURE_TIMEOUT_S, host) for _ in range(2)]
+    async with AsyncExitStack() as stack:
+        for port in servers:
+            await stack.enter_async_context(_server(port))
+        running = [await stack.enter_async_context(AsyncExitStack()) for _ in nodes]
+        ports = [await run.enter_async_context(node.behind_gateway()) for run, node in zip(running, nodes, strict=True)]
+        # Sockets need short paths.
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-lab-")))
+        gateways = Gateways(tuple(f"{HOST}:{port}" for port in ports), entry + 2)
+        cluster = RoutedCluster(CLUSTER, tuple((host, port) for port in servers[:2]))
+        text = configuration(gateways, [cluster], f"{HOST}:{entry}", "10s", directory / "routes")
+        proxy = await stack.enter_async_context(HaProxy(text, directory))
+        stack.callback(lambda: print(proxy.log))
+        writer, reader = _Application(entry), _Application(entry + 1)
+        stack.push_async_callback(writer.close)
+        stack.push_async_callback(reader.close)
+        await writer.moves_to(servers[0])
+        yield _Site(servers, nodes, running, ports, proxy, directory / "routes", writer, reader)
+
 
 async def test_connections_leave_a_primary_only_when_a_failover_has_chosen_another_one() -> None:
-    first = ports_in_a_row(5)
-    old, new, entry = first, first + 1, first + 2
-    node = ScriptedNode(())
-    node.first["WatchPrimaries"] = lambda: _published(old, 1)
-    application = _Application(entry)
+    async with _site() as site:
+        (old, new, _), node = site.servers, site.nodes[1]
+        await site.reader.moves_to(new)
+        node.fail_over()  # The old primary may turn out to be alive.
+        await site.writer.stays_on(old, 0.3)
+        node.fail_over(new)
+        await site.writer.moves_to(None)
+        await site.writer.stays_on(None, 0.3)
+        node.publish(new, 2)
+        await site.writer.moves_to(new)
 
-    async def is_reached(server: int | None) -> bool:
-        return await application.reaches() == server
 
-    async with AsyncExitStack() as stack:
-        for port in (old, new):
-            await stack.enter_async_context(_server(port))
-        gateway = await stack.enter_async_context(node.behind_gateway())
-        gateways = Gateways((f"{_HOST}:{gateway}",), entry + 2)
-        cluster = RoutedCluster("shop", ((_HOST, old), (_HOST, new)))
-        text = configuration(gateways, [cluster], f"{_HOST}:{entry}", "10s")
-        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="primacy-lab-"))  # Sockets need short paths.
-        await stack.enter_async_context(HaProxy(text, Path(directory)))
-        stack.push_async_callback(application.close)
-        await eventually(partial(is_reached, old), within=20)
+async def test_added_replica_is_promoted_and_stays_the_primary_through_restarts_and_older_epochs() -> None:
+    async with _site("localhost") as site:
+        _, replica, added = site.servers
+        for node in site.nodes:
+            node.ports.append(added)
+            node.unreachable.add(replica)
+        await eventually(lambda: f":{added}={HOST}" in site.state_file.read_text(), within=20, retry_on=OSError)
+        assert await site.reader.reaches() == added
+        site.nodes[1].publish(added, 2)
+        await site.writer.moves_to(added)
+        await eventually(lambda: " c1 2 " in site.state_file.read_text(), within=20)
 
-        # The old primary may turn out to be alive: nothing is closed yet.
-        node.send("WatchRecords", _failover(old))
-        until = time.monotonic() + 0.3
-        while time.monotonic() < until:
-            assert await application.reaches() == old
-        node.send("WatchRecords", _failover(old, new))
-        await eventually(partial(is_reached, None), within=5)
-        assert await application.reaches() is None
-        node.send("WatchPrimaries", _published(new, 2))
-        await eventually(partial(is_reached, new), within=5)
+        # First only the gateway with the older epoch is left, then none.
+        for running in reversed(site.running):
+            await running.aclose()
+            await site.writer.stays_on(added, _FAILURE_TIMEOUT_S * 0.75)
+            site.proxy.kill()
+            site.proxy.start()
+            assert await eventually(site.writer.reaches, within=20) == added
+
+
+async def test_older_epoch_is_accepted_from_a_restored_group() -> None:
+    async with _site() as site:
+        for server, epoch in ((site.servers[1], 7), (site.servers[0], 2)):
+            for node in site.nodes:
+                node.publish(server, epoch)
+            await site.writer.moves_to(server)
+
+
+async def test_cut_off_site_stops_before_the_failure_timeout_and_lost_quorum_stops_nothing() -> None:
+    async with _site() as site:
+        (primary, replica, _), local = site.servers, site.nodes[0]
+
+        async def status() -> int:
+            return (await fetch(site.gateways[0], f"/primary/{CLUSTER}")).status
+
+        # Only the node is isolated: HAProxy still reaches a gateway that has a leader.
+        local.leader_lost_at, local.unreachable = time.monotonic(), {replica}
+        await site.writer.stays_on(primary, _FAILURE_TIMEOUT_S)
+        assert await status() == 503
+
+        # The quorum is lost, but the replica follows the primary.
+        local.unreachable = set()
+        await site.writer.stays_on(primary, 1)
+        await site.running[1].aclose()
+        await site.writer.stays_on(primary, _FAILURE_TIMEOUT_S)
+        assert await status() == 200
+
+        cut_at, local.unreachable = time.monotonic(), {replica}
+        await site.writer.moves_to(None)
+        assert time.monotonic() - cut_at < _FAILURE_TIMEOUT_S
+        local.unreachable = set()
+        await site.writer.moves_to(primary)
+
+        # A node that returns has contact with the leader before it has applied the failover.
+        local.unreachable = {replica}
+        await site.writer.moves_to(None)
+        local.leader_lost_at = None
+        local.publish(primary, 1)
+        await site.writer.stays_on(None, 0.3)
+        local.publish(replica, 2)
+        await site.writer.moves_to(replica)
+
+
+async def test_process_before_a_reload_closes_its_sessions_on_a_former_primary_and_ends() -> None:
+    async with _site() as site:
+        old_process = site.proxy.reload()
+        await eventually(lambda: "stopped" in site.proxy.log, within=20)
+        await site.writer.stays_on(site.servers[0], 1.5)
+        site.nodes[0].publish(site.servers[1], 2)
+        await site.writer.moves_to(site.servers[1])
+        await eventually(lambda: not old_process.running, within=20)

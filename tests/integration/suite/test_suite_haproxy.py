@@ -6,17 +6,39 @@ The switchover is requested as `orchestrator-client` does it. A stand-in for Pro
 from __future__ import annotations
 
 import json
+import signal
+import time
 from pathlib import Path
 
 import pytest
 
 from services.ctl.nodes import Service
-from tests.support.behind_haproxy import behind_haproxy
+from services.shared.registry.policy import Policy
+from tests.support.behind_haproxy import Routed, behind_haproxy
 from tests.support.eventually import eventually
 from tests.support.http import fetch
-from tests.support.lab import Lab
+from tests.support.lab import Lab, LabInstance
 from tests.support.proxysql_stand_in import proxysql_stand_in
 from tests.support.suite import Suite
+
+
+async def _lose_quorum_then_replica(suite: Suite, routed: Routed, replica: LabInstance) -> None:
+    """Without consensus, the primary is kept exactly while its replica can be seen to follow it."""
+    node, primary = suite.node(1), routed.up()
+
+    async def have_recoveries_ended() -> bool:
+        return all(recovery.HasField("end_time") for recovery in await node.recoveries())
+
+    await eventually(have_recoveries_ended, within=30)
+    node.processes[Service.CONSENSUS].signal(signal.SIGSTOP)
+    until = time.monotonic() + Policy().failure_timeout.total_seconds()
+    await eventually(lambda: routed.up() != primary or time.monotonic() > until, within=20)
+    assert routed.up() == primary, suite.logs()
+    replica.stop()
+    await eventually(lambda: not routed.up(), within=20, message=suite.logs)
+    replica.resume()
+    await eventually(lambda: routed.up() == primary, within=20, message=suite.logs)
+    node.processes[Service.CONSENSUS].signal(signal.SIGCONT)
 
 
 @pytest.mark.mysql
@@ -49,6 +71,8 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
                     third = routed.writer.servers()[-1]
                     assert routed.up() == [f"{first.host}:{third}"]
                     assert (await fetch(port, f"/primary/{routed.cluster}?instance={second.endpoint}")).status == 503
+
+                    await _lose_quorum_then_replica(suite, routed, fleet["r2"] if third == first.port else first)
 
                 writer = [(10, first.host, third, "ONLINE")]
                 await eventually(lambda: proxysql.listed("runtime_mysql_servers") == writer, within=20)

@@ -15,6 +15,7 @@ from typing import Any, Final, Self
 
 import pymysql
 
+from services.ctl.views.haproxy import SCRIPT, script
 from tests.support.lab.accounts import Account
 from tests.support.lab.directory import RunDirectory
 from tests.support.lab.packages import PackageSource, loaded
@@ -40,20 +41,35 @@ class HaProxy:
         self._socket = self._run.path / "s"
         self._file = self._run.path / "haproxy.cfg"
         self._file.write_text(f"global\n    stats socket {self._socket}\n{configuration}", encoding="utf-8")
-        self._process: ServerProcess | None = None
+        (self._run.path / SCRIPT).write_text(script(), encoding="utf-8")
+        self._processes: list[ServerProcess] = []
 
     async def __aenter__(self) -> Self:
-        command = (*haproxy_program(), "-db", "-f", str(self._file))
-        self._process = ServerProcess(command, directory=self._run.path)
+        self.start()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        assert self._process is not None
-        self._process.signal(signal.SIGKILL)
-        self._process.wait(_STOP_S)
+        self.kill()
         self._run.remove()
+
+    def start(self, *options: str) -> None:
+        command = (*haproxy_program(), "-db", "-n", "200", "-f", str(self._file), *options)
+        self._processes.append(ServerProcess(command, directory=self._run.path))
+
+    def reload(self) -> ServerProcess:
+        """Start a process that takes over the ports; return the old one, which keeps its sessions."""
+        old = self._processes[-1]
+        self.start("-sf", str(old.pid))
+        return old
+
+    def kill(self) -> None:
+        while self._processes:
+            process = self._processes.pop()
+            if process.running:
+                process.signal(signal.SIGKILL)
+            process.wait(_STOP_S)
 
     @property
     def log(self) -> str:
@@ -61,7 +77,7 @@ class HaProxy:
         return (self._run.path / "output.log").read_text(encoding="utf-8", errors="replace")
 
     def servers_up(self, backend: str) -> list[str]:
-        """Return the names of the servers of a backend that are up."""
+        """Return the names of the servers of a backend that are enabled."""
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(self._socket))
             connection.sendall(b"show stat\n")
@@ -70,7 +86,7 @@ class HaProxy:
                 return [
                     row["svname"]
                     for row in rows
-                    if row["# pxname"] == backend and row["svname"] != "BACKEND" and row["status"].startswith("UP")
+                    if row["# pxname"] == backend and row["svname"] != "BACKEND" and row["status"] == "no check"
                 ]
 
 

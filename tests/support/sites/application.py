@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import re
 import signal
 import threading
 import time
@@ -85,23 +84,6 @@ class Application:
                 cursor.execute(f"INSERT INTO app.writes (id) VALUES ({row})")
                 self._ledger.writes.append(Write(row, server, send_time, time.time(), address == LOCAL_PROXY))
                 self._closed.wait(_PAUSE_S)
-
-
-def with_cheaper_checks(configuration: str) -> str:
-    """Return a configuration of HAProxy for one cluster with fewer checks and handshakes, and no port for reads.
-
-    As generated, every check is a TLS handshake. When all hosts share two busy cores, handshakes time out and are
-    repeated at once, which keeps the gateways saturated.
-    """
-    for generated, cheaper in (
-        ("timeout connect 200ms", "timeout connect 1s"),
-        ("inter 500ms fastinter 100ms", "inter 2s"),
-        ("inter 20ms", "inter 200ms"),
-        ("option httpclose", "option http-keep-alive"),
-        ("http-reuse never", "http-reuse always"),
-    ):
-        configuration = configuration.replace(generated, cheaper)
-    return re.split(r"(?m)^frontend \S+_read$", configuration)[0]
 
 
 class Proxy:

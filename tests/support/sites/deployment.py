@@ -21,7 +21,7 @@ from tests.support.lab.distribution import find_distribution
 from tests.support.lab.errors import MissingPrerequisite
 from tests.support.lab.template import find_template
 from tests.support.lab.topology import InstanceSpec
-from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy, with_cheaper_checks
+from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy
 from tests.support.sites.disk import Disk
 from tests.support.sites.network import SITES, Host, Network, address
 from tests.support.sites.node import CLUSTER, SERVICE_USER, Api, Node, NodeUnavailable, node_address, node_environment
@@ -87,7 +87,6 @@ class Sites:
         self.down: set[Node | Server] = set()
         self._workstation = self.network.add_host(_WORKSTATION)
         self._etc = directory / "etc"
-        self._routed_count = 0
         self._cleanup = cleanup
         # Applications are closed after the servers and proxies, whose end interrupts commits that wait.
         self._applications = cleanup.enter_context(contextlib.ExitStack())
@@ -102,7 +101,7 @@ class Sites:
             host = self.network.add_host(address(site, 2))
             self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
             self._cleanup.callback(self.proxies[-1].kill)
-        await self.update_proxies()
+        await self._start_proxies()
         for proxy in self.proxies:
             self._start_application(proxy.host, LOCAL_PROXY)
         await eventually(lambda: self.ledger.writes, within=_START_S, message=self._log_tails)
@@ -133,7 +132,7 @@ class Sites:
     async def call(self, method: Callable[[Api], Awaitable[_T]]) -> _T:
         """Return the response of any node, or raise `NodeUnavailable`."""
         errors = []
-        for node in reversed(self.nodes):  # The first gateway is busy with the checks of all proxies.
+        for node in self.nodes:
             try:
                 if node not in self.down:
                     return await method(node.api)
@@ -193,16 +192,13 @@ class Sites:
         file.touch(mode=0o600)
         file.write_text(account.password)
 
-    async def update_proxies(self) -> None:
-        """Generate the configuration of HAProxy and restart the proxies, if servers were added."""
-        if self._routed_count == len(self.servers):
-            return
-        self._routed_count = len(self.servers)
+    async def _start_proxies(self) -> None:
         tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
-        configuration = await self.require(f"routing haproxy {CLUSTER} {tls}")
-        (self._etc / "haproxy.cfg").write_text(with_cheaper_checks(configuration))
+        # The state file is relative to the directory of each proxy.
+        configuration = await self.require(f"routing haproxy {CLUSTER} {tls} --state-file routes")
+        (self._etc / "haproxy.cfg").write_text(configuration)
+        (self._etc / "primacy.lua").write_text(await self.require("routing haproxy-script"))
         for proxy in self.proxies:
-            proxy.kill()
             proxy.start()
 
     async def _create_secrets(self) -> None:

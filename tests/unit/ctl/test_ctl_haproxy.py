@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
+from services.ctl.views.haproxy import STATE_FILE, Gateways, RoutedCluster, configuration
 
 EXAMPLE = Path(__file__).parents[3] / "examples/haproxy/haproxy.cfg"
 GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)
@@ -12,7 +12,7 @@ GATEWAYS = Gateways(("node1:14056", "node2:14056", "node3:14056"), 14059)
 
 def made(name: str = "shop", gateways: Gateways = GATEWAYS, hosts: tuple[str, ...] = ("db1", "db2", "db3")) -> str:
     cluster = RoutedCluster(name, tuple((host, 3306) for host in hosts))
-    return configuration(gateways, [cluster], "127.0.0.1:3306", "10s")
+    return configuration(gateways, [cluster], "127.0.0.1:3306", "10s", STATE_FILE)
 
 
 def test_example_is_what_the_command_prints() -> None:
@@ -22,7 +22,7 @@ def test_example_is_what_the_command_prints() -> None:
 def test_names_are_quoted_for_haproxy() -> None:
     text = made("my shop/eu", hosts=("::1",))
     assert "frontend my_shop_eu\n" in text
-    assert "/primary/my%%20shop%%2Feu?instance=%[srv_name]" in text  # HAProxy reads `%%` as a percent sign.
+    assert "PRIMACY_CLUSTERS my_shop_eu=my%20shop%2Feu\n" in text
     assert "server ::1:3306 [::1]:3306\n" in text
 
 

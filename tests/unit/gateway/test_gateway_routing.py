@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -15,14 +14,12 @@ from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.__main__ import serving
-from services.gateway.routing import problem_of
+from services.gateway.evidence import problem_of
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 from tests.support.eventually import eventually
 from tests.support.http import fetch
-
-UP, DOWN = ({"x-haproxy-server-state": state} for state in ("UP; name=shop/db1", "DOWN 1/2; name=shop/db1"))
 
 
 def primary(host: str, epoch: int, cluster_id: str = "c1", alias: str = "shop") -> consensus_pb2.Primary:
@@ -82,11 +79,11 @@ async def gateway(journal: Journal | None = None) -> AsyncIterator[tuple[int, Re
         await server.close_audit()
 
 
-async def test_checks_wait_for_a_change_and_the_last_primary_outlives_consensus() -> None:
+async def test_checks_follow_the_directory_and_the_last_primary_outlives_consensus() -> None:
     async with gateway() as (port, registry, server):
 
-        async def status(host: str, headers: dict[str, str] | None = None, wait: str = "") -> int:
-            return (await fetch(port, f"/primary/shop?instance={host}:3306{wait}", headers=headers)).status
+        async def status(host: str) -> int:
+            return (await fetch(port, f"/primary/shop?instance={host}:3306")).status
 
         assert await status("db1") == 503
         registry.publish("db1", 1)
@@ -94,15 +91,8 @@ async def test_checks_wait_for_a_change_and_the_last_primary_outlives_consensus(
         await eventually(lambda: _is(status("db1"), 200), within=10)
         assert (await status("db2"), (await fetch(port, "/primary/shop")).body) == (503, b"db1:3306\n")
 
-        # What differs from HAProxy's state is told at once; what does not, when it changes.
-        assert await status("db2", UP, "&wait=9s") == 503
-        began = time.monotonic()
-        waiting = [asyncio.create_task(status(host, state, "&wait=9s")) for host, state in (("db1", UP), ("db2", DOWN))]
-        done, _ = await asyncio.wait(waiting, timeout=0.2)
-        assert not done
         registry.publish("db2", 2)
-        assert await asyncio.gather(*waiting) == [503, 200]
-        assert time.monotonic() - began < 5
+        await eventually(lambda: _is(status("db2"), 200), within=10)
 
         await server.grpc.stop(0)
         await eventually(lambda: _is(_health(port), 503), within=10)
@@ -132,13 +122,11 @@ async def test_primary_takes_no_writes_while_a_failover_replaces_it() -> None:
 
         registry.publish("db1", 1)
         await eventually(lambda: _is(statuses(), [200, 503, 200]), within=10)
-        waiting = asyncio.create_task(fetch(port, "/primary/shop?instance=db1:3306&wait=9s", headers=UP))
         journal.record("db1")
         await eventually(lambda: journal.news.empty(), within=10)
-        assert not waiting.done()  # No replica may be fit to be promoted.
+        assert await statuses() == [200, 503, 200]  # No replica may be fit to be promoted.
         journal.record("db1", "db2")
-        assert (await asyncio.wait_for(waiting, 5)).status == 503
-        assert await statuses() == [503, 503, 503]
+        await eventually(lambda: _is(statuses(), [503, 503, 503]), within=10)
         journal.record("db1", "db2", error="db2 did not apply its relay log")
         await eventually(lambda: _is(statuses(), [200, 503, 200]), within=10)
         journal.record("db1", "db2", epoch=2)

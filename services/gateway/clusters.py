@@ -1,0 +1,197 @@
+"""Follows the clusters that load balancers ask about: their members, and whether their primary may receive writes.
+
+While this node has a leader, the directory decides. Without one, the other nodes may be replacing the primary, so its
+replicas are probed. See `docs/safety.md#routing-without-a-leader`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+import time
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+import grpc
+from primacy.discovery.v1 import discovery_pb2 as pb
+from primacy.discovery.v1 import discovery_pb2_grpc
+from primacy.topology.v1 import topology_pb2
+
+from services.gateway.directory import DirectoryFollower, PublishedPrimary, endpoint_text
+from services.gateway.evidence import doubt_about, possible_successors
+
+log = logging.getLogger(__name__)
+
+_READ_S: Final = 1.0
+"""Interval between two readings of a cluster, and the longest wait for a probe."""
+_TIMEOUT_S: Final = 2.0
+_UNUSED_S: Final = 120.0
+"""A cluster is followed for this long after the last request."""
+_CONTACT_S: Final = 1.2
+"""An older contact with a leader proves nothing. Consensus reports it once per second."""
+_CATCH_UP_S: Final = 2.0
+"""A member that returns has contact with the leader before it has applied the failover that it missed."""
+_TOLERATED_SHARE: Final = 0.7
+"""Share of the failure timeout for which a primary is kept without evidence. Load balancers get the rest."""
+
+
+class Standing(enum.StrEnum):
+    """What a gateway knows about a published primary. `docs/http.md#the-stream-of-routes` explains the values."""
+
+    REPLACED = "replaced"
+    CURRENT = "current"
+    ABANDONED = "abandoned"
+    FOLLOWED = "followed"
+    DOUBTFUL = "doubtful"
+    UNVERIFIED = "unverified"
+
+
+class ClusterFollower:
+    """Reads one cluster from discovery. While discovery does not respond, its last readings apply.
+
+    Attributes:
+        members: By endpoint; None = not read yet.
+        doubt: Why the last probes did not show that the primary is still followed; empty = they did, or none ran.
+        evaluated: Set once the first attempt to read the cluster has ended.
+        used_at: Monotonic time of the last request.
+    """
+
+    def __init__(self, primary: PublishedPrimary, directory: DirectoryFollower, discovery: grpc.aio.Channel) -> None:
+        self._primary = primary
+        self._directory = directory
+        self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
+        self.members: dict[str, topology_pb2.Instance] | None = None
+        self.doubt = ""
+        self.evaluated = asyncio.Event()
+        self.used_at = self._began_at = time.monotonic()
+        self._followed_at = self._leaderless_at = float("-inf")
+        self._withdrawn = False
+        self._withdrawal: asyncio.TimerHandle | None = None
+
+    def standing(self, primary: PublishedPrimary) -> Standing:
+        now = time.monotonic()
+        is_probed = primary.epoch == self._primary.epoch
+        has_leader = self._contact_left_s() > 0
+        if self._directory.is_replaced(primary):
+            return Standing.REPLACED if has_leader else Standing.ABANDONED
+        if is_probed and self._withdrawn:
+            return Standing.DOUBTFUL
+        if has_leader:
+            return Standing.CURRENT
+        is_followed = is_probed and now < self._followed_at + self._tolerated_s()
+        return Standing.FOLLOWED if is_followed else Standing.UNVERIFIED
+
+    async def run(self) -> None:
+        """Follow the cluster until no load balancer asks about it."""
+        while (began_at := time.monotonic()) < self.used_at + _UNUSED_S:
+            before, self._primary = self._primary, self._directory.primary_of(self._primary.cluster_id) or self._primary
+            if self._primary.epoch != before.epoch:
+                self._followed_at = float("-inf")
+                self._set_doubt("")
+            if self._contact_left_s() <= 0:
+                self._leaderless_at = began_at
+            needs_evidence = began_at - self._leaderless_at <= (_CATCH_UP_S if self._withdrawn else 0)
+            interval_s = min(_READ_S, self._tolerated_s() / 4) if needs_evidence else _READ_S
+            try:
+                if needs_evidence:
+                    await self._verify(interval_s)
+                else:
+                    self._set_doubt("")
+                    await self._read()
+            except grpc.aio.AioRpcError as error:
+                # No evidence either way: a node that starts or stops must not interrupt applications.
+                self._began_at = time.monotonic()
+                log.debug("discovery.unavailable", extra={"problem": error.details()})
+            self.evaluated.set()
+            while (left_s := began_at + interval_s - time.monotonic()) > 0:
+                pause_s = left_s if needs_evidence else min(left_s, self._contact_left_s())
+                if pause_s <= 0:
+                    break
+                await asyncio.sleep(pause_s)
+
+    async def _read(self) -> topology_pb2.TopologySnapshot:
+        request = pb.GetTopologyRequest(cluster=self._primary.cluster_id)
+        response: pb.GetTopologyResponse = await self._discovery.GetTopology(request, timeout=_TIMEOUT_S)
+        if self.members is None:
+            self._directory.notify_change()
+        self.members = {endpoint_text(member.endpoint): member for member in response.snapshot.instances}
+        return response.snapshot
+
+    async def _verify(self, probe_s: float) -> None:
+        """Probe the possible successors, because routine probes of replicas are too rare, and record the result."""
+        members = self.members.values() if self.members else (await self._read()).instances
+        began_at = time.monotonic()
+        probes: list[Any] = [
+            self._discovery.Refresh(pb.RefreshRequest(endpoint=member.endpoint), timeout=probe_s)
+            for member in possible_successors(self._primary, members)
+        ]
+        await asyncio.gather(*probes, return_exceptions=True)  # A failed probe shows in the readings.
+        snapshot = await self._read()
+        now, contact_at = time.monotonic(), self._directory.leader_contact_at
+        snapshot_time = snapshot.snapshot_time.ToDatetime(UTC)
+        lost_before = datetime.min.replace(tzinfo=UTC)
+        if contact_at is not None:
+            lost_before = snapshot_time - timedelta(seconds=now - contact_at + self._tolerated_s())
+        read_since = snapshot_time - timedelta(seconds=now - began_at)
+        doubt = doubt_about(self._primary, snapshot.instances, read_since, lost_before)
+        if not doubt:
+            self._followed_at = began_at
+        self._set_doubt(doubt)
+
+    def _set_doubt(self, doubt: str) -> None:
+        """Withdraw the primary when the last evidence expires, or restore it if there is no doubt."""
+        self.doubt = doubt
+        if self._withdrawal is not None:
+            self._withdrawal.cancel()
+        if doubt:
+            self._withdraw_when_due()
+        elif self._withdrawn:
+            self._withdrawn = False
+            log.info("routing.resumed", extra={"cluster": self._primary.alias, "instance": self._primary.endpoint})
+            self._directory.notify_change()
+
+    def _withdraw_when_due(self) -> None:
+        evidence_at = max(self._followed_at, self._directory.leader_contact_at or self._began_at)
+        left_s = evidence_at + self._tolerated_s() - time.monotonic()
+        if left_s > 0:
+            self._withdrawal = asyncio.get_running_loop().call_later(left_s, self._withdraw_when_due)
+        elif not self._withdrawn:
+            self._withdrawn = True
+            facts = {"cluster": self._primary.alias, "instance": self._primary.endpoint, "problem": self.doubt}
+            log.warning("routing.stopped", extra=facts)
+            self._directory.notify_change()
+
+    def _contact_left_s(self) -> float:
+        contact_at = self._directory.leader_contact_at
+        return 0 if contact_at is None else contact_at + _CONTACT_S - time.monotonic()
+
+    def _tolerated_s(self) -> float:
+        return self._directory.failure_timeout_s(self._primary) * _TOLERATED_SHARE
+
+
+class Clusters:
+    """Starts a follower for each cluster on the first request."""
+
+    def __init__(self, directory: DirectoryFollower, discovery: grpc.aio.Channel) -> None:
+        self._directory = directory
+        self._discovery = discovery
+        self._followers: dict[str, ClusterFollower] = {}
+        self._new: asyncio.Queue[str] = asyncio.Queue()
+
+    def of(self, primary: PublishedPrimary) -> ClusterFollower:
+        if primary.cluster_id not in self._followers:
+            self._followers[primary.cluster_id] = ClusterFollower(primary, self._directory, self._discovery)
+            self._new.put_nowait(primary.cluster_id)
+        follower = self._followers[primary.cluster_id]
+        follower.used_at = time.monotonic()
+        return follower
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                tasks.create_task(self._follow(await self._new.get()))
+
+    async def _follow(self, cluster_id: str) -> None:
+        await self._followers[cluster_id].run()
+        del self._followers[cluster_id]

@@ -1,0 +1,102 @@
+"""Decides from the readings of discovery whether a primary is still followed, and which replicas can be read. Pure.
+
+See `docs/safety.md#routing-without-a-leader`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+
+from primacy.topology.v1 import topology_pb2
+
+from services.gateway.directory import PublishedPrimary, endpoint_text
+
+
+def possible_successors(
+    primary: PublishedPrimary, members: Iterable[topology_pb2.Instance]
+) -> list[topology_pb2.Instance]:
+    """Return the members that nodes in another site could promote, or have promoted."""
+    return [
+        member
+        for member in members
+        if primary.endpoint not in _names(member) and not member.HasField("group") and _can_succeed(primary, member)
+    ]
+
+
+def _can_succeed(primary: PublishedPrimary, member: topology_pb2.Instance) -> bool:
+    if _is_promoted(member):
+        return True
+    awaits_rejoin = not _is_replica(member) and not primary.former.isdisjoint(_names(member))
+    lacks_binary_log = member.HasField("log_bin") and not member.log_bin
+    return not (awaits_rejoin or lacks_binary_log or member.promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
+
+
+def doubt_about(
+    primary: PublishedPrimary, members: Sequence[topology_pb2.Instance], read_since: datetime, lost_before: datetime
+) -> str:
+    """Return why a primary may have been replaced; empty = the readings show that it was not.
+
+    Args:
+        read_since: Older readings prove nothing.
+        lost_before: A server that has not responded since before this time failed independently of the quorum. It is
+            ignored, provided that another replica still receives from the primary.
+    """
+    successors = possible_successors(primary, members)
+    fresh = [member for member in members if member.reading.last_seen_time.ToDatetime(read_since.tzinfo) >= read_since]
+    for member in successors:
+        if _is_promoted(member):
+            return f"{endpoint_text(member.endpoint)} accepts writes and has no source"
+        missed = member.reading.first_missed_time.ToDatetime(lost_before.tzinfo)
+        if member not in fresh and not (member.reading.HasField("first_missed_time") and missed < lost_before):
+            return f"{endpoint_text(member.endpoint)} does not respond and may have been promoted"
+    names = next((_names(member) for member in members if primary.endpoint in _names(member)), {primary.endpoint})
+    is_followed = any(
+        channel.io_state == topology_pb2.THREAD_STATE_ON and endpoint_text(channel.source) in names
+        for member in fresh
+        for channel in member.channels
+    )
+    return "" if is_followed or not successors else "no reachable replica is connected to it"
+
+
+def _names(member: topology_pb2.Instance) -> set[str]:
+    return {endpoint_text(endpoint) for endpoint in (member.endpoint, *member.other_endpoints)}
+
+
+def _is_replica(member: topology_pb2.Instance) -> bool:
+    return bool(member.channels) and not member.channels_left_over
+
+
+def _is_promoted(member: topology_pb2.Instance) -> bool:
+    return member.reading.last_check_valid and not member.read_only and not _is_replica(member)
+
+
+def problem_of(replica: topology_pb2.Instance, max_lag: timedelta) -> str:
+    """Return why applications should not read from a replica; empty = they may. A lag that is not known is too high."""
+    reading = replica.reading
+    if not _is_replica(replica):
+        return "is not a replica"
+    if not (reading.last_check_valid or reading.outdated):
+        return "does not respond"
+    if replica.HasField("downtime"):
+        return "is in downtime"
+    for channel in replica.channels:
+        lag = _lag(channel)
+        if channel.sql_state != topology_pb2.THREAD_STATE_ON or lag is None:
+            return "does not replicate"
+        if lag > max_lag:
+            return f"lags by {lag.total_seconds():.0f} s"
+    return ""
+
+
+def _lag(channel: topology_pb2.ReplicationChannel) -> timedelta | None:
+    """Return how old the data may be; None = not known.
+
+    While the source is down, servers report no lag. Until the replica is re-pointed, its data is as old as the last
+    heartbeat: readers need not leave all replicas during a failover.
+    """
+    if channel.HasField("lag"):
+        return channel.lag.ToTimedelta()
+    if channel.io_state == topology_pb2.THREAD_STATE_CONNECTING and channel.HasField("heartbeat_age"):
+        return channel.heartbeat_age.ToTimedelta()
+    return None

@@ -1,0 +1,78 @@
+"""A scripted node with one cluster on loopback, whose leader, primary and reachable servers a test decides."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any, Final
+
+from google.protobuf.message import Message
+from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import recovery_pb2
+from primacy.topology.v1 import topology_pb2 as pb
+
+from services.gateway.rpc import Method
+from tests.support.scripted_node import ScriptedNode
+
+HOST: Final = "127.0.0.1"
+CLUSTER: Final = "shop"
+
+
+class RoutingNode(ScriptedNode):
+    """Servers are identified by their ports; the first one is the primary.
+
+    Attributes:
+        unreachable: Servers that this node cannot probe.
+        leader_lost_at: Monotonic time since which it has had no leader; None = it has one.
+    """
+
+    def __init__(self, ports: Sequence[int], failure_timeout_s: float = 6, host: str = HOST) -> None:
+        super().__init__(())
+        self.ports = list(ports)
+        self.unreachable: set[int] = set()
+        self.leader_lost_at: float | None = None
+        self._host, self._primary, self._epoch = host, ports[0], 1
+        policy = registry_pb2.Policy(cluster_id="c1", failure_timeout=timedelta(seconds=failure_timeout_s))
+        item = registry_pb2.RegistryItem(policy=policy)
+        self.first["WatchRegistry"] = lambda: registry_pb2.WatchRegistryResponse(changed=[item], complete=True)
+        self.answers["GetTopology"] = self._topology
+
+    def publish(self, port: int, epoch: int) -> None:
+        self._primary, self._epoch = port, epoch
+        self.send("WatchPrimaries", self._primaries())
+
+    def fail_over(self, chosen: int | None = None) -> None:
+        """Report an open failover of the primary."""
+        successor = None if chosen is None else pb.Endpoint(host=self._host, port=chosen)
+        data = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, successor=successor)
+        record = consensus_pb2.RecoveryRecord(
+            recovery_id="1", failed_instance=f"{self._host}:{self._primary}", open=True, data=data.SerializeToString()
+        )
+        self.send("WatchRecords", consensus_pb2.WatchRecordsResponse(changed=[record]))
+
+    def _primaries(self) -> Message:
+        endpoint = pb.Endpoint(host=self._host, port=self._primary)
+        primary = consensus_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
+        return consensus_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())
+
+    def _progress(self, method: Method) -> Message:
+        if method.name == "WatchPrimaries":
+            return consensus_pb2.WatchPrimariesResponse(staleness=self._staleness())
+        return super()._progress(method)
+
+    def _staleness(self) -> timedelta:
+        return timedelta(seconds=0 if self.leader_lost_at is None else time.monotonic() - self.leader_lost_at)
+
+    def _topology(self, _: Any) -> Message:
+        snapshot = pb.TopologySnapshot()
+        snapshot.snapshot_time.GetCurrentTime()
+        for port in self.ports:
+            member = snapshot.instances.add(endpoint=pb.Endpoint(host=self._host, port=port))
+            if port not in self.unreachable:
+                member.reading.CopyFrom(pb.Reading(last_check_valid=True, last_seen_time=snapshot.snapshot_time))
+            if port != self._primary:
+                source, on = pb.Endpoint(host=self._host, port=self._primary), pb.THREAD_STATE_ON
+                member.channels.add(source=source, io_state=on, sql_state=on, lag=timedelta())
+        return discovery_pb2.GetTopologyResponse(snapshot=snapshot)
