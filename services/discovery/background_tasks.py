@@ -89,6 +89,8 @@ class WriteProber:
         outcome, sql = result.outcome, self._settings.write_probe
         if not sql or self._tasks is None or result.depth is ProbeDepth.BURST or result.key in self._writing:
             return
+        if isinstance(outcome, Instance) and outcome.commit_wait is not None:
+            return  # A commit outlives its connection, so each further write would leave a session.
         if isinstance(outcome, Instance) and outcome.read_only is False and self._leads(result.key):
             self._writing.add(result.key)
             self._tasks.create_task(guarded(self._write(result.key, sql), str(result.key)))

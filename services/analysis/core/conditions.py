@@ -91,6 +91,10 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
             yield Gap(server.key, "read_only was not read")
         elif server.takes_writes and view.writers and server not in view.writers:
             yield Gap(server.key, "it accepts writes, and is not the primary")
+    yield from _rejected(view.writers, "commit_waits")
+    for writer in view.writers:
+        if writer.commit_wait is not None:
+            yield Gap(writer.key, f"its commits wait: {writer.commit_wait.cause.text}", "see SHOW PROCESSLIST there")
 
 
 def _replicating(view: ClusterView) -> Iterator[Gap]:

@@ -13,6 +13,7 @@ from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severi
 from services.analysis.core.model import Finding, Reported, RuleTrace, Suppression, Witness
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import WaitCause
 
 _SENTENCES: Final[Mapping[FindingKind, str]] = {
     FindingKind.NO_PROBLEM: "nothing is wrong with {it}",
@@ -88,6 +89,8 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
     FindingKind.DEAD_GROUP_MEMBER_WITH_REPLICAS: (
         "{it}, a member of a replication group, does not respond and none of its replicas replicates"
     ),
+    FindingKind.PRIMARY_CANNOT_COMMIT: "{it} responds, but cannot commit: {wait_cause}",
+    FindingKind.STALLED_PRIMARY: "{it} has been unable to commit for longer than the stall timeout: {wait_cause}",
     FindingKind.PRIMARY_WITHOUT_REPLICAS: "{it} is a primary without replicas",
 }
 _WARNINGS: Final[Mapping[StructureWarning, str]] = {
@@ -142,6 +145,7 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
     errant = instance_facts.gtids.errant
     return {
         "it": instance_facts.instance,
+        "wait_cause": (instance_facts.wait_cause or WaitCause.UNKNOWN).text,
         "n": counts.replicas,
         "valid": counts.valid,
         "replicating": counts.replicating,
@@ -169,6 +173,9 @@ _WAYS: Final[Mapping[FindingKind, str]] = {
     _K.DEAD_PRIMARY_WITHOUT_REPLICAS: "start it again: it has no replica to promote",
     _K.DEAD_PRIMARY_AND_REPLICAS: f"{_ANY_REPLICA}; or `primacy failover`, which promotes a server below them",
     _K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: _RECONNECTED,
+    _K.PRIMARY_CANNOT_COMMIT: (
+        "free space or repair its storage; a primary with a working replica is replaced after the stall timeout"
+    ),
     _K.UNREACHABLE_PRIMARY: _PROVEN,
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
         "wait: if its binary log position stays unchanged, it counts as locked; or add a semi-synchronous replica"

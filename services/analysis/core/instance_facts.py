@@ -33,7 +33,7 @@ from services.analysis.core.replica import (
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import SemiSync
+from services.shared.topology.server import SemiSync, WaitCause
 
 LATEST: Final = timedelta(milliseconds=500)
 """An IO thread reports the end of its source 5 to 10 ms after the kernel has closed the connection, or later if it
@@ -88,6 +88,7 @@ class InstanceFacts:
             Determined only while the instance does not respond.
         rejected: Replicas whose logins it currently rejects, which proves that it is alive.
         standstill: How long its binary log position is known to be unchanged while a lock is suspected.
+        stalled_for: How long probes have shown that its commits wait for a frozen or full disk; None = they do not.
         replaced: Another server is the published primary in its place.
     """
 
@@ -112,6 +113,8 @@ class InstanceFacts:
     rejected: tuple[InstanceKey, ...] = ()
     semi_sync: SemiSync = field(default_factory=SemiSync)
     standstill: timedelta | None = None
+    wait_cause: WaitCause | None = None
+    stalled_for: timedelta | None = None
     downtimed: bool = False
     in_maintenance: bool = False
     timeout: FailureTimeout = NOT_WAITING
@@ -148,7 +151,7 @@ def is_analysed(instance: Instance, replica_count: int, limits: AnalysisLimits) 
         return True
     if instance.reading.last_seen_time is None:
         return False
-    return instance.reading.has_failed or cannot_reach_source(instance)
+    return instance.reading.has_failed or instance.stalled or cannot_reach_source(instance)
 
 
 def circumstances_of(
@@ -177,6 +180,7 @@ def circumstances_of(
         sorted(view.key for view in views if view.silent or (view.claims_to_replicate and view.key in disproved))
     )
     co_primary = subject.co_primary or any(view.co_primary for view in views)
+    wait, seen_time = subject.commit_wait if answers else None, subject.reading.last_seen_time
     return InstanceFacts(
         instance=subject.key,
         primary=is_primary(subject),
@@ -199,6 +203,8 @@ def circumstances_of(
         rejected=tuple(sorted(view.key for view in views if view.rejected and view.key not in disproved)),
         semi_sync=subject.semi_sync,
         standstill=memory.standstill(subject),
+        wait_cause=wait.cause if wait else None,
+        stalled_for=seen_time - wait.begin_time if wait and seen_time and subject.stalled else None,
         downtimed=in_downtime(subject, now),
         in_maintenance=subject.maintenance is not None,
         timeout=NOT_WAITING if answers else failure_timeout_of(subject, replicas, memory, limits, now),

@@ -54,6 +54,9 @@ class FindingKind(enum.Enum):
     DEAD_GROUP_MEMBER_WITH_REPLICAS = "DeadReplicationGroupMemberWithReplicas"
     PRIMARY_WITHOUT_REPLICAS = "MasterWithoutReplicas"
     """Exists only for its orchestrator name; no rule produces it."""
+    # orchestrator lacks these two; hooks get names in its style.
+    PRIMARY_CANNOT_COMMIT = "MasterCannotCommit"
+    STALLED_PRIMARY = "StalledMaster"
 
     @property
     def orchestrator_code(self) -> str:
@@ -141,6 +144,7 @@ _R: Final = RecoveryClass
 _E: Final = Emergency
 
 CONSEQUENCES: Final[Mapping[FindingKind, Consequence]] = {
+    _K.STALLED_PRIMARY: Consequence(_R.DEAD_PRIMARY, registered=True),
     _K.DEAD_PRIMARY: Consequence(_R.DEAD_PRIMARY, registered=True),
     # orchestrator probes the source here, but a primary has none: its replicas provide evidence instead.
     _K.DEAD_PRIMARY_AND_REPLICAS: Consequence(registered=True, emergency=(_E.READ_INSTANCE, _E.READ_REPLICAS)),

@@ -101,6 +101,7 @@ class AnalysisLimits:
     reduce: bool = True
     ignored_hosts: tuple[str, ...] = ()
     failure_timeout: timedelta = Policy().failure_timeout
+    stall_timeout: timedelta = Policy().stall_timeout
 
     @property
     def standstill(self) -> timedelta:

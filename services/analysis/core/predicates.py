@@ -199,6 +199,20 @@ NOT_ALL_DELAYED: Final = Condition(
     lambda c: _of_replicas(c.counts.delayed, c, "have a configured delay"),
 )
 
+IS_ANY_PRIMARY: Final = Condition("it is a primary or a co-primary", lambda c: c.primary or c.co_primary, _role)
+CANNOT_COMMIT: Final = Condition(
+    "its commits wait for a frozen or full disk",
+    lambda c: c.stalled_for is not None,
+    lambda c: c.wait_cause.text if c.wait_cause else "no commit is known to wait",
+)
+STALL_TIMEOUT_OVER: Final = Condition(
+    "the stall timeout has ended",
+    lambda c: c.stalled_for is not None and c.stalled_for >= c.limits.stall_timeout,
+    lambda c: (
+        f"{c.stalled_for.total_seconds() if c.stalled_for else 0:.0f} s of {c.limits.stall_timeout.total_seconds():g} s"
+    ),
+)
+
 SEMI_SYNC_ENABLED: Final = Condition(
     "semi-synchronous replication is switched on",
     lambda c: c.semi_sync.source_enabled is True,

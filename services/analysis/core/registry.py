@@ -95,7 +95,7 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
 
 def limits_with_policy(limits: AnalysisLimits, policy: pb.Policy) -> AnalysisLimits:
     """Return limits with those values of a policy on which findings depend."""
-    names = ("failure_timeout", "enforce_exact_semi_sync_replicas", "recover_read_only_primary")
+    names = ("failure_timeout", "stall_timeout", "enforce_exact_semi_sync_replicas", "recover_read_only_primary")
     return replace(limits, **{name: value for name, value in values_of(policy).items() if name in names})
 
 

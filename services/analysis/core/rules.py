@@ -175,12 +175,22 @@ GROUP_RULES: Final[tuple[Rule, ...]] = (
     ),
 )
 
-RULES: Final[tuple[Rule, ...]] = (
+ORCHESTRATOR_RULES: Final[tuple[Rule, ...]] = (
     *(
         Rule(rule.kind, (when.IS_NO_GROUP_MEMBER, *rule.conditions))
         for rule in (*PRIMARY_RULES, *CO_PRIMARY_RULES, *INTERMEDIATE_RULES)
     ),
     *GROUP_RULES,
+)
+
+# Members of a group also wait in their commits for flow control, or for a majority.
+_STALLED: Final = (when.CANNOT_COMMIT, when.IS_NO_GROUP_MEMBER)
+
+RULES: Final[tuple[Rule, ...]] = (
+    # A replica that replicates has received by then all that the primary can still send.
+    Rule(FindingKind.STALLED_PRIMARY, (*_STALLED, when.IS_PRIMARY, when.STALL_TIMEOUT_OVER, when.ANY_REPLICATING)),
+    Rule(FindingKind.PRIMARY_CANNOT_COMMIT, (*_STALLED, when.IS_ANY_PRIMARY)),
+    *ORCHESTRATOR_RULES,
 )
 
 

@@ -106,7 +106,16 @@ _MARIADB_GRANTS: Final = {
     "dump_threads": "PROCESS",
 }
 _PERFORMANCE_SCHEMA: Final = frozenset(
-    {"heartbeats", "connections", "appliers", "filters", "failed_workers", "group_members", "dump_uuids"}
+    {
+        "heartbeats",
+        "connections",
+        "appliers",
+        "filters",
+        "failed_workers",
+        "group_members",
+        "dump_uuids",
+        "commit_waits",
+    }
 )
 
 

@@ -10,12 +10,14 @@ from typing import Final
 
 from services.discovery.convert import instance_to_bytes
 from services.discovery.core import observe
+from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
 from services.discovery.core.rewinds import gtids_at_start, has_restarted, select_log_head
 from services.discovery.core.statements import MANDATORY, further_statements, gap, remedy, statements_for
 from services.discovery.ports import Clock
+from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, parse_version
 from services.shared.mysql.errors import (
@@ -35,6 +37,7 @@ from services.shared.mysql.results import Columns, LazyRows
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, ReadingGap, SuspicionCause
+from services.shared.topology.server import WaitCause
 from services.shared.topology.value import altered
 
 log = logging.getLogger(__name__)
@@ -63,7 +66,11 @@ _COMPARED: Final = _ABOUT_REPLICAS | {"replication"}
 """Results that are expensive to parse and usually unchanged since the last probe."""
 _MAX_BYTES: Final = 1 << 20
 """Maximum size of the data that a server reports about itself, without GTID sets."""
-_KEPT: Final = _COMPARED | {"dynamic", "binary_log"}
+_NEED_DISK: Final = frozenset({"binary_log", "events", "settings", "replicas"})
+"""Statements that need the binary log or a temporary file, or whose result is incomplete without one that does."""
+_MOST_HANGING: Final = 3
+"""Maximum number of sessions that probes leave on a server."""
+_KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits"}
 """Results that are cached in parsed form for the next probe; rarely read ones would only use memory."""
 
 
@@ -105,6 +112,9 @@ class Session:
         self._rows: dict[str, LazyRows] = {}
         self._signs = ContactTimes()
         self._writes = ReadOnlyWrites()
+        self._commits = CommitProgress()
+        self._connection_id = 0
+        self._hanging: list[int] = []  # Sessions of earlier probes that may still run on the server.
         self._gaps: dict[str, ReadingGap] = {}
         self._too_long: dict[str, ReadingGap] = {}  # Until the next full probe, over any connection.
         self._logged: set[str] = set()
@@ -125,9 +135,11 @@ class Session:
         connection = self._connection
         if depth is ProbeDepth.BURST or not self._in_one_trip or connection is None or self._dialect is None:
             return False
+        if self._hanging:
+            return False
         if depth is ProbeDepth.FULL and self._gaps:
             return False  # Statements that were rejected are tried again, which takes several round trips.
-        return connection.ask(*self._allowed(statements_for(self._dialect, depth, self._last, fresh=False)).values())
+        return connection.ask(*self._allowed(self._statements(self._dialect, depth, fresh=False)).values())
 
     @property
     def is_unanswered(self) -> bool:
@@ -198,6 +210,9 @@ class Session:
         if self._aborted:
             raise ServerTimeout(str(self.key), 0, "no answer in time")
         connection.open()
+        if self._connection_id:
+            self._hanging = [*self._hanging[:_MOST_HANGING], self._connection_id]
+        self._connection_id = connection.connection_id
         version = connection.server_version
         try:
             parse_version(version)
@@ -212,7 +227,9 @@ class Session:
         assert dialect is not None
         if depth is ProbeDepth.FULL:
             self._gaps = dict(self._too_long)
-        rows = self._run(connection, statements_for(dialect, depth, self._last, fresh=fresh))
+        if self._hanging:
+            self._check_hanging(connection, dialect)
+        rows = self._run(connection, self._statements(dialect, depth, fresh=fresh))
         static = rows["static"][0] if "static" in rows else None
         if static is not None and self._last.server_uuid != observe.server_uuid(self.key, static):
             self._last = Instance(self.key)
@@ -230,22 +247,49 @@ class Session:
         )
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
-        if fresh and (select_head := select_log_head(self._last, seen)):
+        if fresh and not self._hanging and (select_head := select_log_head(self._last, seen)):
             asked["binlog_head"] = select_head
+        cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
+        if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
+            asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
         further = self._run(connection, asked) if asked else {}
         events, log_head = further.pop("binlog_events", ()), further.pop("binlog_head", ())
+        activity = further.pop("disk_activity", ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, deep=deep)
         if fresh and has_restarted(self._last, seen):
             seen = altered(seen, restart_gtid_set=gtids_at_start(seen, log_head))
         seen = self._writes.observe(seen, events, self._clock.utc_now())
+        seen = self._commits.observe(self._last, seen, cause, activity, self._clock.utc_now())
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         if _size_without_sets(rows, seen) > _MAX_BYTES // 4:
             _check_size(seen)
         self._rows |= {name: result for name, result in rows.items() if name in _KEPT}
         self._last = seen
         return seen
+
+    def _statements(self, dialect: Dialect, depth: ProbeDepth, *, fresh: bool) -> Mapping[str, str]:
+        statements = statements_for(dialect, depth, self._last, fresh=fresh)
+        if self._hanging:
+            statements = {name: sql for name, sql in statements.items() if name not in _NEED_DISK}
+        if self._hanging or self._commits.stands_still:
+            statements = {**statements, "commit_waits": select_sessions(dialect)}
+        return statements
+
+    def _check_hanging(self, connection: MysqlConnection, dialect: Dialect) -> None:
+        """Find the sessions of earlier probes that still run; raise `ServerTimeout` if this probe must not continue.
+
+        The binary log status waits for a mutex that a commit holds while it writes. No timeout, disconnect or `KILL`
+        ends that wait. A primary is then read without it; a replica counts as failed, so that it is not promoted.
+        """
+        sessions = self._run(connection, {"commit_waits": select_sessions(dialect)}).get("commit_waits", ())
+        own = {int(session["Id"]) for session in active(sessions) if session["User"] == self._settings.user}
+        self._hanging = sorted(own.intersection(self._hanging) - {self._connection_id})
+        is_replica = self._last.read_only and self._last.channels
+        if len(self._hanging) >= (1 if is_replica else _MOST_HANGING):
+            problem = f"an earlier probe still hangs in session {self._hanging[0]}: check the server's disk"
+            raise ServerTimeout(str(self.key), 0, problem)
 
     def _has_new_replicas(self, replicas: Sequence[Row]) -> bool:
         """Return whether the replicas that read the binary log must be told apart from others (again)."""
@@ -264,7 +308,7 @@ class Session:
                 given |= {name: rows.get(name, self._rows.get(name)) for name in _ABOUT_REPLICAS}
         static, dynamic = rows.get("static"), rows["dynamic"]
         given |= {"static": None, "dynamic": None}
-        named = {name: result for name, result in given.items() if name not in ("static", "dynamic")}
+        named = {name: result for name, result in given.items() if name not in ("static", "dynamic", "commit_waits")}
         probe_rows = observe.ProbeRows(dynamic[0], static=None if static is None else static[0], **named)
         signs = None if dialect.names_transactions else self._signs
         return observe.observe(self._last, dialect.flavor, probe_rows, self._clock.utc_now(), signs)

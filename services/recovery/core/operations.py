@@ -152,6 +152,16 @@ class AllowWriteTransactions(Operation, frozen=True):
         return (f"SET GLOBAL {dialect.transaction_read_only_variable} = OFF",)
 
 
+class RefuseWriteTransactions(Operation, frozen=True):
+    """Makes new sessions start read-only, whatever their privileges. Waits for no lock."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL {dialect.transaction_read_only_variable} = ON",)
+
+    def undo(self, before: Instance) -> Operations:
+        return AllowWriteTransactions(), KillSessions()
+
+
 class SetReadLock(Operation, frozen=True):
     """Takes or releases the global read lock, which blocks all writes while the executor's session exists."""
 

@@ -19,6 +19,7 @@ from services.recovery.core.operations import (
     Operations,
     PersistReadOnly,
     RefuseAllWrites,
+    RefuseWriteTransactions,
     ResetReplica,
     SetDelay,
     SetOfflineMode,
@@ -56,6 +57,14 @@ def make_read_only(instance: Instance) -> Operations:
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()
     return SetOfflineMode(True), SetReadOnly(True), KillSessions(), SetSemiSync(source=False), SetOfflineMode(False)
+
+
+def lock_out_stalled(instance: Instance) -> Operations:
+    """Return the part of a fence that takes effect while commits wait for the disk, and `read_only` for them."""
+    if dialect_of(instance).mariadb:
+        # Not `RefuseAllWrites`, which needs a temporary file.
+        return RefuseWriteTransactions(), KillSessions(), refuse_writes(instance)
+    return SetOfflineMode(True), RefuseWriteTransactions(), KillSessions()
 
 
 def refuse_writes(instance: Instance) -> SetReadOnly:

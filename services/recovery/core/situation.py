@@ -159,6 +159,10 @@ class Situation:
         return self.fence is not None and self.fence.done
 
     @property
+    def is_locked_out(self) -> bool:
+        return isinstance(self.fence, FenceResult) and self.fence.locked_out
+
+    @property
     def refused_fence(self) -> bool:
         """Whether the primary has refused a login or a statement of its fence, which proves that it is alive."""
         return isinstance(self.fence, FenceResult) and self.fence.refused

@@ -134,7 +134,8 @@ class MysqlExecutor:
 
     def prepare(self, failed: Instance, replicas: Sequence[Instance], token: int) -> None:
         # Slots are taken now: a thread that gets to one after its release must not open a session that is never closed.
-        self._fences.submit(self._open_ahead, self._slot(failed.key), failed.key, self._fence_connection, token)
+        connection = self._settings.connection if failed.stalled else self._fence_connection
+        self._fences.submit(self._open_ahead, self._slot(failed.key), failed.key, connection, token)
         for replica in replicas:
             slot = self._slot(replica.key)
             slot.in_overflow = len(replicas) > self._settings.server_threads
@@ -454,7 +455,8 @@ class MysqlExecutor:
 
 def _is_waited_for(command: Command) -> bool:
     """Return whether a failover waits for this fence; a fence in parallel to other steps may take longer."""
-    return isinstance(command, FenceCommand) and command.urgent
+    is_alive = command.instance is not None and command.instance.stalled  # It must not be given up after 100 ms.
+    return isinstance(command, FenceCommand) and command.urgent and not is_alive
 
 
 def _unreached(

@@ -11,6 +11,9 @@ to every client that is still connected. `offline_mode` does not keep privileged
 4. Only then is the wait switched off. The commits end, the pending statement completes, and the queued writes fail.
 
 On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`.
+
+Nothing ends a commit that waits for the disk, so such a server cannot be made read-only. Its clients are disconnected
+and locked out instead, and a later fence does the rest.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from services.recovery.core import sequences
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
+    AllowWriteTransactions,
     Kill,
     KillSessions,
     Operation,
@@ -40,12 +44,14 @@ from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
     application_sessions,
+    describe,
     end_application_sessions,
     sessions,
 )
 from services.recovery.execute.waiting import polls
-from services.shared.mysql.errors import StatementFailed
-from services.shared.topology.server import Flavor
+from services.shared.mysql.commit_waits import BACKUP_LOCK, select_sessions, wait_cause
+from services.shared.mysql.errors import ConnectionLost, MysqlError, StatementFailed
+from services.shared.topology.server import Flavor, WaitCause
 
 _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
@@ -63,11 +69,13 @@ _CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
 
 def fence(work: AnyWork) -> StepResult:
     """Make a former primary read-only, kill application sessions, and read the server."""
+    if work.instance.stalled and _is_still_stalled(work):
+        return _lock_out(work)
     # Not the operations of the step: a server may never have been read, or have restarted with other settings.
     current = work.instance if work.session.dialect.mariadb else read_semi_sync(work.session, work.instance)
     operations, killed = sequences.make_read_only(current), 0
-    if SetOfflineMode(False) not in operations and _is_locked(work):
-        operations += (SetOfflineMode(False),)
+    if _is_locked(work):
+        operations = tuple(dict.fromkeys((*operations, AllowWriteTransactions(), SetOfflineMode(False))))
     try:
         for index, operation in enumerate(operations):
             with work.attempt(*operations[index:]):
@@ -81,6 +89,46 @@ def fence(work: AnyWork) -> StepResult:
         writers = unbound_accounts(work.session)
         outcome = f"{how_read_only(writers)}; application sessions were closed"
     return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(writers))
+
+
+def _is_still_stalled(work: AnyWork) -> bool:
+    known = work.instance.commit_wait
+    if work.session.dialect.mariadb and known is not None and known.cause is WaitCause.DISK_FULL:
+        return True  # A kill ends the wait for space, but the ordinary fence would still fail.
+    cause = wait_cause(work.session.query(select_sessions(work.session.dialect))[0], log_locked=True)
+    return cause is not None and (cause.is_failure or cause is WaitCause.UNKNOWN)
+
+
+def _lock_out(work: AnyWork) -> FenceResult:
+    """Disconnect the clients of a server that cannot commit, and keep new ones from writing."""
+    session, bound = work.session, work.limits.fence_statement
+    try:
+        for operation in sequences.lock_out_stalled(work.instance):
+            if not isinstance(operation, SetReadOnly):
+                work.send(operation, bound)
+            elif not pending_fences(work):  # MariaDB completes it later; new writes queue behind it.
+                session.change_or_leave(work.sql(operation)[0], work.guard, bound, _GRACE)
+        problem = _why_not_locked_out(work)
+    except ConnectionLost:
+        raise  # MySQL aborts when a commit is killed that waits for space in the binary log.
+    except MysqlError as error:
+        problem = describe(error)
+    if problem:
+        return FenceResult(work.number, StepState.FAILED, error=problem, refused=True)
+    outcome = "read_only waits for its disk; clients were disconnected and locked out"
+    return FenceResult(work.number, StepState.FAILED, error=outcome, locked_out=True)
+
+
+def _why_not_locked_out(work: AnyWork) -> str:
+    clients = {int(row["id"]) for row in application_sessions(work)}
+    survivors = _writers_among(work, {client for client in clients if not work.session.kill(client, work.guard)})
+    return f"session {survivors[0]} may be writing, and primacy's account may not end it" if survivors else ""
+
+
+def pending_fences(work: AnyWork) -> list[int]:
+    """Return the sessions in which the fence of a stalled MariaDB server still waits to set `read_only`."""
+    own = (row for row in sessions(work) if row["user"] == row["me"])
+    return [int(row["id"]) for row in own if row["state"] == BACKUP_LOCK]
 
 
 def _send(work: AnyWork, operation: Operation) -> int:

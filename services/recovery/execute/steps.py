@@ -225,6 +225,10 @@ def application_sessions(work: AnyWork) -> list[Row]:
 
 
 def sessions(work: AnyWork) -> Sequence[Row]:
+    if work.instance.stalled:  # The table may need a temporary file.
+        own = {"me": work.settings.connection.user, "mine": work.session.connection_id}
+        (rows,) = work.session.query("SHOW PROCESSLIST")
+        return [{name.lower(): value for name, value in row.items()} | own for row in rows]
     return work.session.query(f"{_SESSIONS}{work.session.dialect.processlist}")[0]
 
 

@@ -47,7 +47,7 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import by_position, channel_from, executed, missing
 from services.recovery.execute.applier import catch_up_by_position, reaches
-from services.recovery.execute.fence import fence, force_read_only
+from services.recovery.execute.fence import fence, force_read_only, pending_fences
 from services.recovery.execute.queries import (
     ReplicationAccount,
     changes_data,
@@ -433,6 +433,8 @@ def copied_channel(
 def restore(work: AnyWork) -> StepResult:
     """Undo the changes of earlier steps, with the operations recorded in their intents."""
     outcome, operations = "as before the recovery", work.command.step.operations
+    for connection_id in pending_fences(work) if work.instance.stalled else ():
+        work.session.kill(connection_id, work.guard)
     for index, operation in enumerate(operations):
         if isinstance(operation, SetReadOnly) and operation.read_only and work.read().read_only:
             continue  # A promotion may have failed for lack of the privilege that this needs.

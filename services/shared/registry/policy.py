@@ -74,6 +74,7 @@ class Policy:
     min_observers: int | None = _field(None, "Number of nodes that must find a primary dead.", "observers")
     without_observers: WithoutObservers | None = _field(None, "What to do if fewer nodes do.", "without")
     failure_timeout: timedelta = _field(timedelta(seconds=6), "How long a silent primary is waited for.")
+    stall_timeout: timedelta = _field(timedelta(seconds=30), "How long a frozen or full disk is waited for.")
     block_period: timedelta = _field(timedelta(hours=1), "Time after a promotion without another automatic one.")
     replica_wait: timedelta = _field(timedelta(seconds=60), "Wait for unreachable replicas that are ahead.")
     prevent_cross_data_center: bool = _field(False, "Never promote a replica in another data centre.")
@@ -113,7 +114,7 @@ FIELDS: Final = {declared.name: declared for declared in fields(Policy) if decla
 """The fields that operators set, by name."""
 _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "without_observers"}
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
-_SHORTEST_TIMEOUTS: Final = {"failure_timeout": timedelta(seconds=2)}
+_SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
 """Anything shorter would let a single slow probe decide."""
 _MAX_OBSERVERS: Final = 7
 _LONGEST_DOWNTIME: Final = timedelta(days=366)

@@ -18,6 +18,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, Suspicion
 from services.shared.topology.server import (
     FAILED_WRITES,
+    CommitWait,
     Flavor,
     GreyState,
     GroupMemberState,
@@ -167,6 +168,7 @@ class Instance(Value, frozen=True):
     """A primary with channels left over from its time as a replica: see `replication_graph` in discovery."""
     tx_read_only: bool | None = None
     read_only_write_time: datetime | None = None
+    commit_wait: CommitWait | None = None
     """When it was last seen to commit a client's write although it is read-only; None = it does not do so now."""
     restart_gtid_set: str | None = None
     rewind: Rewind | None = None
@@ -199,6 +201,7 @@ class Instance(Value, frozen=True):
             or self.moved
             or self.resolves_elsewhere
             or self.maintenance
+            or self.commit_wait
             or (self.channels_in_use and not self.replicating)
             or (self.group and self.group.state is not GroupMemberState.ONLINE)
         )
@@ -226,9 +229,15 @@ class Instance(Value, frozen=True):
         return () if self.channels_left_over else self.channels
 
     @property
+    def stalled(self) -> bool:
+        """Whether its commits waited for a frozen or full disk when it was last probed successfully."""
+        return self.commit_wait is not None and self.commit_wait.cause.is_failure
+
+    @property
     def writable(self) -> bool:
         """Whether it responds, is not read-only and can commit."""
-        writable = self.reading.last_check_valid and self.read_only is False
+        locked_out = self.tx_read_only and self.stalled  # Its fence waits for the disk.
+        writable = self.reading.last_check_valid and self.read_only is False and not locked_out
         return writable and (self.group is None or self.group.can_commit)
 
     @property

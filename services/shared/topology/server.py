@@ -160,6 +160,40 @@ class GroupState:
         return self.single_primary is False and other is not None and other.name == self.name
 
 
+class WaitCause(enum.Enum):
+    """Why the commits of a server wait; the value of each is explained in `topology.proto`."""
+
+    UNKNOWN = "unknown"
+    STORAGE = "storage"
+    DISK_FULL = "disk_full"
+    SEMI_SYNC = "semi_sync"
+    LOCK = "lock"
+    BUSY = "busy"
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the server itself has failed, so that another one would do better."""
+        return self in (WaitCause.STORAGE, WaitCause.DISK_FULL)
+
+    @property
+    def text(self) -> str:
+        return {
+            WaitCause.STORAGE: "its disk is frozen or full, and completes no write",
+            WaitCause.DISK_FULL: "its disk is full",
+            WaitCause.SEMI_SYNC: "no replica acknowledges",
+            WaitCause.LOCK: "a session, such as a backup, holds or requests the global read lock",
+            WaitCause.BUSY: "a large transaction is being committed, or its disk is overloaded",
+        }.get(self, "the cause is not known")
+
+
+@dataclass(frozen=True, slots=True)
+class CommitWait:
+    """Sessions wait to commit, and the position of the server does not advance."""
+
+    begin_time: datetime
+    cause: WaitCause = WaitCause.UNKNOWN
+
+
 class WriteProbeState(enum.Enum):
     """Result of the last write probe of a primary; `READ_ONLY` is not a failure: the instance is not a primary."""
 

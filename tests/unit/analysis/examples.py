@@ -18,7 +18,14 @@ from services.shared.topology.convert import snapshot_to_proto
 from services.shared.topology.instance import Downtime, Instance, Maintenance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
-from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState, SemiSync
+from services.shared.topology.server import (
+    CommitWait,
+    GroupMemberRole,
+    GroupMemberState,
+    GroupState,
+    SemiSync,
+    WaitCause,
+)
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.unit.analysis.builders import (
     CLUSTER,
@@ -96,6 +103,11 @@ def alive(*states: State, **changes: Any) -> tuple[Instance, ...]:
     return (a_primary(), *replicas(*states, **changes))
 
 
+def waiting(cause: WaitCause, seconds: float) -> tuple[Instance, ...]:
+    """Return a primary whose commits have waited for some time, and its replica."""
+    return replace(a_primary(), commit_wait=CommitWait(at(-seconds), cause)), a_replica(2)
+
+
 def below(*states: State, answers: bool = True, **changes: Any) -> tuple[Instance, ...]:
     """Return a healthy primary, the intermediate db1 below it, and the replicas of db1."""
     intermediate = replace(a_replica(1), depth=1, reading=good_reading() if answers else failed_reading())
@@ -134,6 +146,8 @@ _NO_WAY = (W.NO_FAILOVER_SUPPORT,)
 
 FINDINGS: Final[Mapping[FindingKind, Example]] = {
     K.NO_PROBLEM: Example(alive(_UP, _UP), hidden=True),
+    K.PRIMARY_CANNOT_COMMIT: Example(waiting(WaitCause.DISK_FULL, 29), K.PRIMARY_CANNOT_COMMIT),
+    K.STALLED_PRIMARY: Example(waiting(WaitCause.STORAGE, 30), K.STALLED_PRIMARY),
     K.DEAD_PRIMARY_WITHOUT_REPLICAS: Example(dead(), K.DEAD_PRIMARY_WITHOUT_REPLICAS),
     K.DEAD_PRIMARY: Example(dead(_FAIL, _FAIL), K.DEAD_PRIMARY),
     # Without a replica that answers nobody knows a way to replicate from a new primary.

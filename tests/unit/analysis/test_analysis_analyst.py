@@ -269,7 +269,7 @@ def test_explain_of_a_healthy_primary_shows_every_rule_refuted(analyst: Analyst)
     assert explanation is not None
     assert explanation.finding.kind is K.NO_PROBLEM
     assert explanation.finding.detect_time is None
-    assert len(explanation.rules) == 31
+    assert len(explanation.rules) == 33
     assert not any(rule.holds for rule in explanation.rules)
 
 

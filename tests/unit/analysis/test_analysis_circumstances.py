@@ -200,7 +200,7 @@ class TestSilentChannels:
     def test_explain_names_them(self) -> None:
         replica, memory = self.heard((0, 0), (2.1, 0))
         rules = trace(instance_facts(a_primary(answers=False), [replica], memory=memory))
-        assert "neither a heartbeat nor an event reached them in time: db1:3306" in rules[1].conditions[-1].seen
+        assert "neither a heartbeat nor an event reached them in time: db1:3306" in rules[3].conditions[-1].seen
 
     def test_counts_while_the_primary_answers(self) -> None:
         replica, memory = self.heard((0, 0), (60, 0))

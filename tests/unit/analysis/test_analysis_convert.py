@@ -88,6 +88,8 @@ ALIASES = {
     pb.FINDING_KIND_FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY: "FirstTierReplicaFailingToConnectToMaster",
     pb.FINDING_KIND_DEAD_GROUP_MEMBER_WITH_REPLICAS: "DeadReplicationGroupMemberWithReplicas",
     pb.FINDING_KIND_PRIMARY_WITHOUT_REPLICAS: "MasterWithoutReplicas",
+    pb.FINDING_KIND_PRIMARY_CANNOT_COMMIT: "MasterCannotCommit",
+    pb.FINDING_KIND_STALLED_PRIMARY: "StalledMaster",
 }
 
 

@@ -54,7 +54,7 @@ def test_a_table_without_the_rule_judges_an_example_otherwise(place: int) -> Non
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.kind.value)
 def test_a_rule_alone_finds_its_example(rule: Rule) -> None:
-    name = "UnreachableMaster-half-way" if rule is RULES[6] else file_of(rule.kind)
+    name = "UnreachableMaster-half-way" if rule is RULES[8] else file_of(rule.kind)
     assert judge(verdicts()[name].instance_facts, [rule]) is rule.kind
 
 
@@ -123,6 +123,7 @@ def test_findings_without_a_recovery_are_not_actionable() -> None:
 
 # Columns of the reference's decision table, by its names.
 ACTIONABLE = {
+    "StalledMaster": "DEAD_PRIMARY",  # Only in primacy.
     "DeadMaster": "DEAD_PRIMARY",
     "DeadMasterAndSomeReplicas": "DEAD_PRIMARY",
     "LockedSemiSyncMaster": "LOCKED_SEMI_SYNC",

@@ -13,7 +13,8 @@ from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.core.replica import ReplicaCounts
-from services.analysis.core.rules import RULES, Rule, judge, trace
+from services.analysis.core.rules import ORCHESTRATOR_RULES as RULES
+from services.analysis.core.rules import Rule, judge, trace
 from services.shared.topology.server import SemiSync
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, instance_facts
 
@@ -191,7 +192,7 @@ CASES = [
 
 def deciding(seen: InstanceFacts) -> int:
     """Return the number of the rule that decides, 0 for none."""
-    return next((rule.number for rule in trace(seen) if rule.decides), 0)
+    return next((rule.number for rule in trace(seen, RULES) if rule.decides), 0)
 
 
 @pytest.mark.parametrize(("number", "seen"), CASES)
@@ -205,7 +206,12 @@ def test_rules_come_in_the_order_of_the_reference() -> None:
 
 
 def test_every_kind_but_two_has_a_rule() -> None:
-    assert {rule.kind for rule in RULES} == set(K) - {K.NO_PROBLEM, K.PRIMARY_WITHOUT_REPLICAS}
+    assert {rule.kind for rule in RULES} == set(K) - {
+        K.NO_PROBLEM,
+        K.PRIMARY_WITHOUT_REPLICAS,
+        K.STALLED_PRIMARY,
+        K.PRIMARY_CANNOT_COMMIT,
+    }
 
 
 KNOWN = [
@@ -379,7 +385,7 @@ def test_a_rule_moved_before_one_it_overlaps_with_changes_the_verdict() -> None:
 
 
 def test_trace_shows_every_rule_and_one_that_decides() -> None:
-    rules = trace(see(answers=False, counts=(2, 2, 1), lagging=2))
+    rules = trace(see(answers=False, counts=(2, 2, 1), lagging=2), RULES)
     assert [rule.number for rule in rules] == list(range(1, 32))
     assert [rule.number for rule in rules if rule.decides] == [5]
     assert [rule.number for rule in rules if rule.holds] == [5, 6]
@@ -389,7 +395,7 @@ def test_trace_shows_every_rule_and_one_that_decides() -> None:
 
 def test_every_condition_says_what_it_saw() -> None:
     for seen in (*grid()[::997], see(standstill=STILL), see(semi_sync=SemiSync(source_enabled=None))):
-        for rule in trace(seen):
+        for rule in trace(seen, RULES):
             for condition in rule.conditions:
                 assert condition.text
                 assert condition.seen, (seen, condition.text)
@@ -398,7 +404,7 @@ def test_every_condition_says_what_it_saw() -> None:
 def test_unreachable_primary_explains_why_it_is_not_dead() -> None:
     seen = instance_facts(a_primary(answers=False), [a_replica(1), a_replica(2, State.STOPPED)])
     assert judge(seen) is K.UNREACHABLE_PRIMARY
-    dead = trace(seen)[1]
+    dead = trace(seen, RULES)[1]
     assert dead.kind is K.DEAD_PRIMARY
     refuting = [condition for condition in dead.conditions if not condition.holds]
     assert [(condition.text, condition.seen) for condition in refuting] == [

@@ -52,6 +52,7 @@ from services.shared.topology.reading import (
 )
 from services.shared.topology.requests import key_from_request
 from services.shared.topology.server import (
+    CommitWait,
     Flavor,
     GreyState,
     GroupMember,
@@ -62,6 +63,7 @@ from services.shared.topology.server import (
     MariadbGtidState,
     SemiSync,
     ServerSettings,
+    WaitCause,
     WriteProbeState,
 )
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
@@ -291,6 +293,7 @@ FULL = Instance(
         True,
         (ReadingGap("replicas", 1227, "denied", "GRANT REPLICATION SLAVE ON *.* TO primacy"),),
         outdated=True,
+        first_missed_time=NOW,
     ),
     shares_uuid=True,
     moved=True,
@@ -351,6 +354,7 @@ FULL = Instance(
     channels_left_over=True,
     tx_read_only=True,
     read_only_write_time=NOW,
+    commit_wait=CommitWait(NOW, WaitCause.LOCK),
     grey=GreyState(
         WriteProbeState.BLOCKED,
         1021,

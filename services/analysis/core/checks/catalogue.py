@@ -77,7 +77,7 @@ _CHECKED: Final[Mapping[NoticeKind, Problem]] = {
 def _of_decision_table(kind: FindingKind) -> Problem:
     if kind is FindingKind.NO_PROBLEM:
         return Problem()
-    if kind is FindingKind.LOCKED_SEMI_SYNC_PRIMARY or kind.name.startswith("STALLED_"):
+    if kind in (FindingKind.LOCKED_SEMI_SYNC_PRIMARY, FindingKind.PRIMARY_CANNOT_COMMIT, FindingKind.STALLED_PRIMARY):
         return replace(_OUTAGE, patience=timedelta())  # Their rules have waited already.
     if kind is FindingKind.READ_ONLY_PRIMARY or kind.name.startswith("DEAD_PRIMARY"):
         return _OUTAGE

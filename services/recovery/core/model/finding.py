@@ -15,6 +15,7 @@ from services.shared.topology.key import InstanceKey
 RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {
     "DEAD_PRIMARY": RecoveryKind.DEAD_PRIMARY,
     "DEAD_PRIMARY_AND_SOME_REPLICAS": RecoveryKind.DEAD_PRIMARY,
+    "STALLED_PRIMARY": RecoveryKind.DEAD_PRIMARY,
     "DEAD_CO_PRIMARY": RecoveryKind.DEAD_CO_PRIMARY,
     "DEAD_CO_PRIMARY_AND_SOME_REPLICAS": RecoveryKind.DEAD_CO_PRIMARY,
     "DEAD_INTERMEDIATE": RecoveryKind.DEAD_INTERMEDIATE,

@@ -73,7 +73,10 @@ def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int
 
 
 def fence_step(failed: Instance) -> Step:
-    return step_on(failed, StepKind.FENCE, sequences.make_read_only(failed), reversible=failed.read_only is False)
+    operations = sequences.make_read_only(failed)
+    if failed.stalled:  # The rest is sent only if its disk works again, and must then be undone too.
+        operations = tuple(dict.fromkeys((*sequences.lock_out_stalled(failed), *operations)))
+    return step_on(failed, StepKind.FENCE, operations, reversible=failed.read_only is False)
 
 
 def lock_out_step(failed: Instance) -> Step:
@@ -82,7 +85,7 @@ def lock_out_step(failed: Instance) -> Step:
     It waits for nothing, so it can be sent as soon as that server responds again.
     """
     outcome = "sent as soon as this server responds again"
-    return step_on(failed, StepKind.LOCK_OUT, sequences.make_read_only(failed)[:1], outcome=outcome)
+    return step_on(failed, StepKind.LOCK_OUT, fence_step(failed).operations[:1], outcome=outcome)
 
 
 def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:

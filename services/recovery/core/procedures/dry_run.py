@@ -106,7 +106,9 @@ class _Model:
     def __init__(self, situation: Situation, *, hangs: bool) -> None:
         self._hangs = hangs
         self._situation = situation
-        self._crashes = situation.kind.counts_as_promotion and situation.primary.takes_writes
+        self._crashes = (
+            situation.kind.counts_as_promotion and situation.primary.takes_writes and not situation.primary.stalled
+        )
         self.changed = {server.key: server for server in _at_one_moment(situation, crashes=self._crashes)}
 
     def server(self, key: InstanceKey) -> Instance:
@@ -120,7 +122,7 @@ class _Model:
         if (
             isinstance(command, FenceCommand)
             and self._situation.policy.fence_required
-            and not server.reading.last_check_valid
+            and (server.stalled or not server.reading.last_check_valid)
         ):
             return StepResult(
                 number, done, "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
@@ -128,6 +130,9 @@ class _Model:
         if not server.reading.last_check_valid:
             gone = self._crashes and not self._hangs and server.key == self._situation.failed
             return StepResult(number, StepState.FAILED, error=server.reading.error, dead=True, gone=gone)
+
+        if step.kind is StepKind.FENCE and server.stalled:
+            return FenceResult(number, StepState.FAILED, error="it cannot commit", locked_out=True)
 
         _ = step.statements  # Raises ValueError for a name that cannot be quoted, as the execution would.
         server = self.changed[server.key] = step.apply(server)

@@ -109,9 +109,11 @@ def _fence_and_freeze(run: Run) -> Procedure[None]:
     if situation.is_forced and not has_begun and (obstacle := why_not_forced(situation)):
         raise Abort(obstacle[1], obstacle[0])
     was_stopped = not situation.is_forced or run.is_done(StepKind.FENCE, primary.key)
-    if has_begun and was_stopped and primary.takes_writes:
+    if has_begun and was_stopped and primary.takes_writes and not primary.stalled:
         raise Abort(f"{primary.key} takes writes again, and no replica was promoted")
 
+    if primary.stalled:
+        run.observe(primary)  # Once its clients are gone, discovery may no longer see that it cannot commit.
     frozen = {step.instance for step in run.recovery.steps if step.kind is StepKind.FREEZE and not is_first_round}
     steps = [*freeze_steps([replica for replica in situation.members if replica.key not in frozen], primary.key)]
     if is_first_round or (primary.reading.last_check_valid and not situation.is_fenced):
@@ -142,7 +144,12 @@ def _require_no_needless_loss(run: Run, plan: Plan, setbacks: Setbacks) -> None:
     """Keep a primary that was serving rather than lose its transactions; only an operator's first choice may."""
     fences = run.situation().steps_on(run.old_primary, StepKind.FENCE)
     can_continue = any(fence.undo for fence in fences) and run.old_primary.reading.last_check_valid
-    if can_continue and plan.loss.gtid_set and (str(setbacks) or not run.situation().is_forced):
+    if (
+        can_continue
+        and not run.old_primary.stalled
+        and plan.loss.gtid_set
+        and (str(setbacks) or not run.situation().is_forced)
+    ):
         raise Abort(
             f"{setbacks}{plan.chosen} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
         )

@@ -20,6 +20,7 @@ class Waiver(enum.Enum):
     """The named exceptions; the record of a recovery states each one that it used."""
 
     FAILED_PRIMARY = "policy allows a promotion without a fence of the failed primary"
+    STALLED_PRIMARY = "its waiting commits have lost their clients, and policy does not require a complete fence"
     FORMER_PRIMARY = "it was replaced earlier, and is fenced when it returns"
     ENDED_CANDIDATE = "its process has ended, and policy puts availability first"
     SILENT_REPLICA = "it was never seen writing"
@@ -68,6 +69,8 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
     if member.reading.last_check_valid:
         if member.read_only is None:
             return "is not known to be read-only"
+        if member.stalled and not member.read_only:
+            return "" if member.key == situation.failed and situation.is_fenced else "is writable when its disk works"
         return "is writable" if member.takes_writes else ""
     if member.key in situation.maybe_promoted:
         return "does not respond, and may have been promoted"
@@ -92,6 +95,8 @@ def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) 
             return None
         if situation.is_forced:
             return Waiver.OVERRIDE
+        if situation.is_locked_out and situation.kind.counts_as_promotion:
+            return Waiver.STALLED_PRIMARY
         is_dead = situation.kind.counts_as_promotion and not responds and not situation.refused_fence
         return Waiver.FAILED_PRIMARY if is_dead else None
     if member.key in situation.maybe_promoted:
@@ -100,6 +105,8 @@ def _waiver(member: Instance, target: InstanceKey | None, situation: Situation) 
         return Waiver.ENDED_CANDIDATE if replaceable and not responds else None
     if member.group is not None and member.group.name:
         return Waiver.GROUP_MEMBER
+    if responds and member.stalled and member.tx_read_only and member.key in (situation.former_primaries or ()):
+        return Waiver.STALLED_PRIMARY
     if responds:
         in_pair = situation.failed in member.sources and member.key in situation.primary.sources
         if in_pair and target is None:  # The failover of a pair keeps this one as its primary.

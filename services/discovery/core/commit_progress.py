@@ -1,0 +1,60 @@
+"""Determines `Instance.commit_wait` from successive probes of one server. No I/O, no clock."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.discovery.core.replica_reports import Rows
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import CommitWait, WaitCause
+from services.shared.topology.value import altered
+
+_IDLE_DISK: Final = timedelta(milliseconds=800)
+"""A little less than the interval between two probes of a primary."""
+_TIME_PER_ROW: Final = timedelta(microseconds=200)
+"""Allowance for a large commit: no counter moves during its fsync, nor on MariaDB while it is written to the log."""
+
+
+class CommitProgress:
+    """Tracks the position and the disk activity of a writable server.
+
+    Attributes:
+        stands_still: The last probe showed no new transaction, so the next one must read the sessions. On a server that
+            commits they are never read, because it may have thousands.
+    """
+
+    def __init__(self) -> None:
+        self.stands_still = False
+        self._written: tuple[object, datetime] | None = None
+
+    def observe(
+        self, before: Instance, instance: Instance, cause: WaitCause | None, activity: Rows, now: datetime
+    ) -> Instance:
+        """Return a new reading with its `commit_wait`.
+
+        Args:
+            cause: See `wait_cause`.
+            activity: The row of `select_disk_activity`; empty = not read.
+        """
+        self.stands_still = instance.read_only is False and _position(before) == _position(instance)
+        if cause is WaitCause.UNKNOWN:  # It may as well scan a table, or wait for a row lock.
+            cause = WaitCause.STORAGE if activity and int(activity[0]["pending"] or 0) else None
+        if cause is None or not self.stands_still:
+            self._written = None
+            return instance if instance.commit_wait is None else altered(instance, commit_wait=None)
+        if cause is WaitCause.STORAGE and not self._is_disk_idle(activity, now):
+            cause = WaitCause.BUSY
+        wait = before.commit_wait
+        return altered(instance, commit_wait=wait if wait and wait.cause is cause else CommitWait(now, cause))
+
+    def _is_disk_idle(self, activity: Rows, now: datetime) -> bool:
+        if not activity or (written := activity[0]["written"]) is None:
+            return False
+        if self._written is None or self._written[0] != written:
+            self._written = written, now
+        return now - self._written[1] >= _IDLE_DISK + int(activity[0]["row_count"] or 0) * _TIME_PER_ROW
+
+
+def _position(instance: Instance) -> object:
+    return instance.executed_gtid_set, instance.binlog_position

@@ -1,0 +1,75 @@
+"""Reads what the writing sessions of a server wait for, with statements that need neither its disk nor its binary log.
+
+`information_schema.processlist` is copied into a temporary table on disk, so it hangs on a frozen one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.results import Row
+from services.shared.topology.server import WaitCause
+
+BACKUP_LOCK: Final = "Waiting for backup lock"
+"""MariaDB's state under a global read lock. On MySQL only DDL has it."""
+
+_SHORTEST_WAIT_S: Final = 2
+_STATES: Final = {  # Commits queue behind one that waits for a replica or for space, so the first match is the cause.
+    WaitCause.SEMI_SYNC: ("Waiting for semi-sync",),
+    WaitCause.DISK_FULL: ("Waiting for disk space", "Waiting for someone to free space"),
+    WaitCause.STORAGE: ("waiting for handler commit", "Commit", "Writing to binlog", "query end"),
+    WaitCause.LOCK: ("Waiting for global read lock", "Waiting for commit lock", BACKUP_LOCK),
+    WaitCause.UNKNOWN: ("update", "updating"),
+}
+_IDLE_COMMANDS: Final = ("Sleep", "Daemon")
+"""Such threads can keep the state of their last statement."""
+_SELECT_THREADS: Final = (
+    "SELECT PROCESSLIST_ID AS Id, PROCESSLIST_USER AS User, PROCESSLIST_COMMAND AS Command, PROCESSLIST_TIME AS Time,"
+    " PROCESSLIST_STATE AS State FROM performance_schema.threads WHERE PROCESSLIST_ID <> CONNECTION_ID()"
+    " AND PROCESSLIST_COMMAND IN ('Query', 'Execute', 'Killed') AND NOT PROCESSLIST_STATE <=> 'Waiting for backup lock'"
+)
+
+
+def select_sessions(dialect: Dialect) -> str:
+    """Return a statement that lists at least the sessions that execute a statement."""
+    return "SHOW PROCESSLIST" if dialect.mariadb else _SELECT_THREADS
+
+
+def active(sessions: Sequence[Row]) -> list[Row]:
+    return [session for session in sessions if session["Command"] not in _IDLE_COMMANDS]
+
+
+def _waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
+    return [session for session in sessions if str(session["State"]).startswith(_STATES[cause])]
+
+
+def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None:
+    """Return what writes wait for; `STORAGE` stands for any long commit, `UNKNOWN` for a long change of rows.
+
+    Args:
+        log_locked: The binary log is locked. Without this or a waiting commit, a lack of space may concern only the
+            temporary file of a query.
+    """
+    slow = [session for session in active(sessions) if int(session["Time"] or 0) >= _SHORTEST_WAIT_S]
+    causes = [cause for cause in _STATES if _waiting(slow, cause)]
+    blocks_commits = log_locked or WaitCause.STORAGE in causes
+    return next((cause for cause in causes if cause is not WaitCause.DISK_FULL or blocks_commits), None)
+
+
+def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
+    """Return the statement for a counter of disk writes, pending redo writes, and the rows of the largest commit."""
+    schema = "information_schema" if dialect.mariadb else "performance_schema"
+    status = f"SELECT SUM(VARIABLE_VALUE) FROM {schema}.global_status WHERE VARIABLE_NAME IN"  # noqa: S608
+    written = f"({status} ('Innodb_data_written', 'Innodb_data_fsyncs', 'Binlog_bytes_written'))"
+    if not dialect.mariadb:
+        written += (
+            " + (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name"
+            " WHERE EVENT_NAME = 'wait/io/file/sql/binlog')"
+        )
+    pending = f"({status} ('Innodb_os_log_pending_writes', 'Innodb_os_log_pending_fsyncs')) > 0"
+    committing = ", ".join(str(int(session["Id"])) for session in _waiting(sessions, WaitCause.STORAGE))
+    largest = "SELECT MAX(trx_rows_modified) FROM information_schema.innodb_trx WHERE trx_mysql_thread_id IN"
+    row_count = f"({largest} ({committing}))" if committing else "0"
+    return f"SELECT {written} AS written, {pending} AS pending, {row_count} AS row_count"

@@ -1,0 +1,125 @@
+"""A primary responds and cannot commit. Its clients have every privilege, and there is no write probe."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import shutil
+from collections.abc import AsyncIterator
+from datetime import timedelta
+from pathlib import Path
+
+import pymysql
+import pytest
+from primacy.analysis.v1 import analysis_pb2
+from primacy.recovery.v1 import recovery_pb2
+from primacy.topology.v1 import topology_pb2 as pb
+
+from services.recovery.core.safety.single_writer import Waiver
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab, LabInstance
+from tests.support.outcome import assert_failed_over, ended_recovery
+from tests.support.sites.deployment import require_privileges
+from tests.support.sites.disk import Disk
+from tests.support.suite import Suite
+
+pytestmark = pytest.mark.timeout(240)
+
+_IDS = itertools.count(1)
+
+
+def write(server: LabInstance) -> asyncio.Future[list[BaseException | None]]:
+    """Start two small commits that need a new block of the binary log; return their errors."""
+    annotate = "binlog_annotate_row_events" if server.flavor is Flavor.MARIADB else "binlog_rows_query_log_events"
+    inserts = [f"INSERT /* {'x' * 9000} */ INTO app.writes (id) VALUES ({next(_IDS)})" for _ in range(2)]
+    commits = (server.execute(f"SET {annotate} = ON", insert, timeout_s=60) for insert in inserts)
+    return asyncio.gather(*commits, return_exceptions=True)
+
+
+@contextlib.asynccontextmanager
+async def on_own_disk(server: LabInstance, path: Path) -> AsyncIterator[Disk]:
+    with contextlib.closing(Disk(path)) as disk:
+        await server.shutdown()
+        shutil.copytree(server.data, path / "data")
+        await server.start(f"--datadir={path}/data", f"--tmpdir={path}")
+        yield disk
+
+
+async def await_cause(suite: Suite, server: LabInstance, cause: int) -> None:
+    async def is_reported() -> bool:
+        instance = (await suite.node(1).instances())[server.endpoint]
+        assert instance.commit_wait.cause == cause, (instance.commit_wait, instance.reading)
+        return True
+
+    await eventually(is_reported, within=20)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "full"),
+    [
+        pytest.param(Flavor.MYSQL, False, marks=pytest.mark.mysql, id="mysql-frozen"),
+        pytest.param(Flavor.MYSQL, True, marks=pytest.mark.mysql, id="mysql-full"),
+        pytest.param(Flavor.MARIADB, False, marks=pytest.mark.mariadb, id="mariadb-frozen"),
+        pytest.param(Flavor.MARIADB, True, marks=pytest.mark.mariadb, id="mariadb-full"),
+    ],
+)
+async def test_stalled_primary_is_replaced_and_acknowledges_nothing(
+    lab: Lab, tmp_path: Path, flavor: Flavor, full: bool
+) -> None:
+    require_privileges()
+    timeout = f"--loose-rpl-semi-sync-{'master' if flavor is Flavor.MARIADB else 'source'}-timeout=86400000"
+    fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=not full, options=[timeout])
+    primary, replica = fleet
+    async with on_own_disk(primary, tmp_path / "disk") as disk, Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet)
+        await suite.set_policy(stall_timeout=timedelta(seconds=3))
+        assert not any(await write(primary))
+        if not full:
+            await other_waits_are_told_apart(suite, primary, replica)
+
+        with disk.full() if full else disk.frozen():
+            commits = write(primary)
+            await await_cause(
+                suite, primary, pb.WAIT_CAUSE_DISK_FULL if full and flavor is Flavor.MARIADB else pb.WAIT_CAUSE_STORAGE
+            )
+            await eventually(lambda: is_critical(suite), within=5)
+            await assert_failed_over(suite, fleet, primary)
+            failover = await ended_recovery(suite, primary)
+            assert all(await write(primary)), "new sessions cannot write"
+            if full:
+                assert failover.loss.state == recovery_pb2.Loss.STATE_UNKNOWN
+                assert all(await commits)
+                return  # A server tests for free space only once a minute.
+            assert Waiver.STALLED_PRIMARY.value in "".join(failover.waivers)
+            assert failover.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
+            sessions = await eventually(
+                lambda: primary.query("SHOW PROCESSLIST"), within=5, retry_on=pymysql.err.MySQLError
+            )
+            assert sum(row["User"] == fleet.credentials.reader.user for row in sessions) <= 3
+        assert all(await commits), "no waiting commit is acknowledged"
+
+        async def is_fenced() -> bool:
+            reading = (await suite.node(1).instances())[primary.endpoint]
+            return reading.read_only and any(
+                recovery.HasField("extra") for recovery in await suite.node(1).recoveries()
+            )
+
+        await eventually(is_fenced, within=45, message=suite.logs)
+
+
+async def other_waits_are_told_apart(suite: Suite, primary: LabInstance, replica: LabInstance) -> None:
+    replica.stop()
+    with primary.connect() as backup, backup.cursor() as cursor:
+        cursor.execute("FLUSH TABLES WITH READ LOCK")
+        commits = write(primary)
+        await await_cause(suite, primary, pb.WAIT_CAUSE_LOCK)
+        assert not await is_critical(suite)
+    await await_cause(suite, primary, pb.WAIT_CAUSE_SEMI_SYNC)
+    replica.resume()
+    assert not any(await commits)
+
+
+async def is_critical(suite: Suite) -> bool:
+    findings = await suite.node(1).findings()
+    return any(finding.severity == analysis_pb2.SEVERITY_CRITICAL and not finding.pending for finding in findings)

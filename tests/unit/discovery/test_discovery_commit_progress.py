@@ -1,0 +1,56 @@
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from services.discovery.core.commit_progress import CommitProgress
+from services.shared.mysql.commit_waits import wait_cause
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import WaitCause
+from tests.unit.discovery.fleets import at, key
+
+STATES = {
+    "storage_s": "waiting for handler commit",
+    "disk_full_s": "Waiting for disk space",
+    "semi_sync_s": "Waiting for semi-sync ACK from replica",
+    "lock_s": "Waiting for commit lock",
+    "update_s": "updating",
+}
+
+
+@pytest.mark.parametrize(
+    ("facts", "expected"),
+    [
+        pytest.param({}, None, id="idle"),
+        pytest.param({"storage_s": 1}, None, id="short_commit"),
+        pytest.param({"storage_s": 9}, WaitCause.STORAGE, id="frozen"),
+        pytest.param({"storage_s": 9, "lock_s": 5}, WaitCause.STORAGE, id="backup_behind_frozen_commit"),
+        pytest.param({"storage_s": 9, "disk_full_s": 9, "bytes_per_s": 1}, WaitCause.DISK_FULL, id="full"),
+        pytest.param({"disk_full_s": 9}, None, id="query_without_temporary_space"),
+        pytest.param({"storage_s": 9, "commits_per_s": 1}, None, id="overload"),
+        pytest.param({"storage_s": 9, "bytes_per_s": 1}, WaitCause.BUSY, id="slow_disk"),
+        pytest.param({"storage_s": 9, "rows": 1_000_000}, WaitCause.BUSY, id="huge_commit"),
+        pytest.param({"storage_s": 9, "semi_sync_s": 9}, WaitCause.SEMI_SYNC, id="behind_semi_sync"),
+        pytest.param({"lock_s": 9}, WaitCause.LOCK, id="backup"),
+        pytest.param({"update_s": 9}, None, id="row_lock"),
+        pytest.param({"update_s": 9, "pending": 1}, WaitCause.STORAGE, id="frozen_before_commit"),
+    ],
+)
+def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None) -> None:
+    progress, server = CommitProgress(), Instance(key("p"), read_only=False)
+    sessions = [{"Command": "Query", "State": STATES[name], "Time": facts[name]} for name in STATES.keys() & facts]
+    cause = wait_cause(sessions, log_locked=False)
+    for second in range(60):
+        newer = replace(server, executed_gtid_set=f"0-1-{1 + second * facts.get('commits_per_s', 0)}")
+        activity = [
+            {
+                "written": second * facts.get("bytes_per_s", 0),
+                "pending": facts.get("pending"),
+                "row_count": facts.get("rows"),
+            }
+        ]
+        server = progress.observe(server, newer, cause, activity, at(second))
+    assert (server.commit_wait.cause if server.commit_wait else None) is expected
+    assert server.commit_wait is None or server.commit_wait.begin_time <= at(2)
+    assert progress.observe(server, server, None, (), at(60)).commit_wait is None
