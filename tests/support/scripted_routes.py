@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, Final
 
+from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from primacy.consensus.v1 import consensus_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
@@ -28,13 +29,13 @@ class RoutingNode(ScriptedNode):
         leader_lost_at: Monotonic time since which it has had no leader; None = it has one.
     """
 
-    def __init__(self, ports: Sequence[int], failure_timeout_s: float = 6, host: str = HOST) -> None:
+    def __init__(self, ports: Sequence[int], failure_timeout_s: int = 6, host: str = HOST) -> None:
         super().__init__(())
         self.ports = list(ports)
         self.unreachable: set[int] = set()
         self.leader_lost_at: float | None = None
         self._host, self._primary, self._epoch = host, ports[0], 1
-        policy = registry_pb2.Policy(cluster_id="c1", failure_timeout=timedelta(seconds=failure_timeout_s))
+        policy = registry_pb2.Policy(cluster_id="c1", failure_timeout=Duration(seconds=failure_timeout_s))
         item = registry_pb2.RegistryItem(policy=policy)
         self.first["WatchRegistry"] = lambda: registry_pb2.WatchRegistryResponse(changed=[item], complete=True)
         self.answers["GetTopology"] = self._topology
@@ -62,8 +63,11 @@ class RoutingNode(ScriptedNode):
             return consensus_pb2.WatchPrimariesResponse(staleness=self._staleness())
         return super()._progress(method)
 
-    def _staleness(self) -> timedelta:
-        return timedelta(seconds=0 if self.leader_lost_at is None else time.monotonic() - self.leader_lost_at)
+    def _staleness(self) -> Duration:
+        staleness = Duration()
+        if self.leader_lost_at is not None:
+            staleness.FromTimedelta(timedelta(seconds=time.monotonic() - self.leader_lost_at))
+        return staleness
 
     def _topology(self, _: Any) -> Message:
         snapshot = pb.TopologySnapshot()

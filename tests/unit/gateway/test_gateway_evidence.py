@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.directory import PublishedPrimary
@@ -16,7 +17,7 @@ PRIMARY = PublishedPrimary("c1", "shop", "p:3306", 2, frozenset({"former:3306"})
 
 
 def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **facts: Any) -> pb.Instance:
-    seen = NOW - timedelta(seconds=silent_s)
+    seen = Timestamp(seconds=int(NOW.timestamp()) - silent_s)
     reading = pb.Reading(
         last_check_valid=not silent_s, last_seen_time=seen, first_missed_time=seen if silent_s else None
     )
