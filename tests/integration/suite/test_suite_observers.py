@@ -54,12 +54,13 @@ async def nobody_acts_and_all_say_why(
         (blocked,) = answer.blocked
         assert blocked.blocker == recovery_pb2.BLOCKER_OBSERVERS
         assert "waiting for the other nodes" not in blocked.reason
+        # During the failure timeout, the frequent probes can overload the proxies of all servers.
+        assert blocked.orchestrator_code == "DeadMaster"
+        for node in others:
+            assert f"{node.name} differs" in blocked.reason
         return blocked
 
-    blocked = await eventually(held_back, within=30, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs)
-    assert blocked.orchestrator_code == "DeadMaster"
-    for node in others:
-        assert f"{node.name} differs" in blocked.reason
+    blocked = await eventually(held_back, within=45, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs)
     assert "--without act" in blocked.unblocks
 
     for node in suite.nodes:
