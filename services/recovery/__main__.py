@@ -291,6 +291,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             SideEffectHandlers(inputs.hooks(), stores.names, by_kind, caller.call, lost.end),
         )
         app = RecoveryApp(node)
+        durability = app.durability_keeper(partial(consensus.set_durability_state, settings.node))
 
         def events() -> Iterable[Notification]:
             return current_events(
@@ -350,6 +351,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
                 stores.run(),
                 proxies.run(),
                 lost.run(),
+                apart(durability.run),
                 *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                 *((apart(partial(notifier.watch, events, lost_quorum)),) if settings.notify_file else ()),
                 report_health(server, feeds, changed),

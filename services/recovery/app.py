@@ -40,6 +40,7 @@ from services.recovery.node.policy import OperatorActions
 from services.recovery.node.state import RecoveryQueries
 from services.recovery.use_cases.blockers import Blockers
 from services.recovery.use_cases.detection_hooks import DetectionHooks
+from services.recovery.use_cases.durability import DurabilityKeeper
 from services.recovery.use_cases.former_primaries import FormerPrimaries, FormerPrimaryWatcher
 from services.recovery.use_cases.new_recoveries import recovery_of_finding
 from services.recovery.use_cases.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
@@ -79,6 +80,7 @@ class RecoveryApp:
         self._policies = node.policies
         self._changed = asyncio.Event()
         self._recoveries = Recoveries(node, self.consider)
+        self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries)
         self.side_effects = self._recoveries.side_effects
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()

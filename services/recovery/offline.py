@@ -150,8 +150,7 @@ _OF_HEALTHY: Final = (
     RecoveryKind.SWITCHOVER,
     RecoveryKind.READ_ONLY_PRIMARY,
     RecoveryKind.RESTARTED_PRIMARY,
-    RecoveryKind.LOCKED_SEMI_SYNC,
-    RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS,
+    RecoveryKind.RECONCILE,
 )
 """Kinds that are planned for a running primary."""
 

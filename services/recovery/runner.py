@@ -31,7 +31,7 @@ from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCan
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.machine import Actions, RecoveryMachine
 from services.recovery.node.current_readings import CurrentReadings
 from services.recovery.node.node import RecoveryNode
@@ -154,7 +154,7 @@ class RecoveryRunner:
         """Result for those who cancelled the recovery."""
         self._cancelled = ""
         self._hooks: set[asyncio.Future[StepResult]] = set()
-        """Running hooks that a cancellation ends."""
+        """Running hooks and steps that a cancellation ends."""
 
     @property
     def recovery(self) -> Recovery:
@@ -374,6 +374,11 @@ class RecoveryRunner:
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
+        if recovery.kind is RecoveryKind.RECONCILE and step.kind is not StepKind.UNDO:
+            # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
+            if self._cancelled:
+                return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")
+            return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
         result = await self._objection(step) or await self._node.executor.execute(command, guard)
         if isinstance(command, FenceCommand) and command.hooks and result.state is not StepState.DONE:
             call_hook = self._node.side_effects.call
@@ -399,7 +404,7 @@ class RecoveryRunner:
             self._machine.observe(readings, self._newest.snapshot(), self._now())
 
     async def _unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
-        """Return the result of a hook that the procedure waits for, or that a cancellation ended it."""
+        """Return the result of a hook or a step that the procedure waits for, or that a cancellation ended it."""
         hook = asyncio.ensure_future(call)
         self._hooks.add(hook)
         try:

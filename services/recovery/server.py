@@ -10,6 +10,7 @@ import grpc
 from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
+from primacy.consensus.v1.registry_pb2 import Policy
 from primacy.recovery.v1 import health_pb2, health_pb2_grpc
 from primacy.recovery.v1 import notification_pb2 as notification_pb
 from primacy.recovery.v1 import notification_pb2_grpc as notification_pb_grpc
@@ -29,7 +30,7 @@ from services.recovery.health import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.recovery.use_cases.requests import Requests
-from services.shared.registry.policy import policy_to_proto
+from services.shared.registry.policy import policy_to_proto, values_of
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -149,7 +150,12 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         kind = convert.kind_from_proto(request.kind)
         if request.kind and kind is None:
             raise InvalidField("kind", "is not known to this node")
-        plan = await self._app.requests.plan(key_from_request(request.failed, "failed"), kind, target)
+        failed = key_from_request(request.failed, "failed")
+        if kind is RecoveryKind.RECONCILE:
+            durability = values_of(Policy(durability=request.durability)).get("durability")
+            plan = await self._app.requests.plan_durability(failed, durability)
+        else:
+            plan = await self._app.requests.plan(failed, kind, target)
         return pb.PlanResponse(plan=convert.plan_to_proto(plan))
 
     async def StartRecovery(self, request: pb.StartRecoveryRequest, context: Any) -> pb.StartRecoveryResponse:

@@ -142,6 +142,13 @@ class Analyst:
         return self._changes(keys)
 
     def take_registry(self, registry: Registry, now: datetime) -> FindingChanges | None:
+        before = self._registry_view.registry
+        if registry.policies != before.policies:
+            self._reviewer.note((), self._view.clusters)
+        states = registry.durability.keys() | before.durability.keys()
+        self._reviewer.note(
+            (), [key for key in states if registry.durability.get(key) is not before.durability.get(key)]
+        )
         touched = self._within(self._registry_view.take(registry, now))
         limits, self.setting_problems = limits_under(registry.settings, self._own_limits)
         if FLEET in registry.policies:

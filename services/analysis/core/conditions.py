@@ -18,6 +18,7 @@ from services.analysis.core.kinds import Claim, NoticeKind, code_of
 from services.analysis.core.model import Finding, Reported, endpoint_of
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
+from services.shared.registry.policy import value_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -164,6 +165,8 @@ def _proven(claim: Claim, view: ClusterView) -> str:
             return "no server has a transaction that the primary lacks, and no position went backwards"
         case Claim.DURABLE if view.writers[0].group is not None:
             return "commits need the majority of the group"
+        case Claim.DURABLE if view.context.durability is not None:
+            return f"durability {value_text(view.context.durability)} is in force"
         case Claim.DURABLE:
             count = view.writers[0].semi_sync.acknowledgement_count
             return f"commits wait for {count} of the replicas" if count else "replication is asynchronous, as before"

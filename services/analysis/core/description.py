@@ -177,6 +177,8 @@ _WAYS: Final[Mapping[FindingKind, str]] = {
         "free space or repair its storage; a primary with a working replica is replaced after the stall timeout"
     ),
     _K.UNREACHABLE_PRIMARY: _PROVEN,
+    _K.LOCKED_SEMI_SYNC_PRIMARY: "start or repair a replica that acknowledges, or lower the durability of the cluster",
+    _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: "give the surplus replicas the semi-synchronous priority 0",
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
         "wait: if its binary log position stays unchanged, it counts as locked; or add a semi-synchronous replica"
     ),

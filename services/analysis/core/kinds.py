@@ -112,8 +112,6 @@ class RecoveryClass(enum.Enum):
     DEAD_CO_PRIMARY = "dead co-primary"
     DEAD_INTERMEDIATE = "dead intermediate"
     GROUP_MEMBER = "group member"
-    LOCKED_SEMI_SYNC = "locked semi-sync"
-    TOO_MANY_SEMI_SYNC = "too many semi-sync"
     READ_ONLY_PRIMARY = "read-only primary"
 
 
@@ -151,9 +149,9 @@ CONSEQUENCES: Final[Mapping[FindingKind, Consequence]] = {
     _K.DEAD_PRIMARY_AND_SOME_REPLICAS: Consequence(_R.DEAD_PRIMARY, registered=True),
     _K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: Consequence(registered=True, emergency=(_E.RESTART_REPLICATION,)),
     _K.UNREACHABLE_PRIMARY: Consequence(registered=True, emergency=(_E.READ_INSTANCE, _E.READ_REPLICAS)),
-    _K.LOCKED_SEMI_SYNC_PRIMARY: Consequence(_R.LOCKED_SEMI_SYNC, registered=True),
+    _K.LOCKED_SEMI_SYNC_PRIMARY: Consequence(registered=True),
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: Consequence(emergency=(_E.READ_INSTANCE, _E.NOTE_POSITION)),
-    _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: Consequence(_R.TOO_MANY_SEMI_SYNC, registered=True),
+    _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: Consequence(registered=True),
     _K.READ_ONLY_PRIMARY: Consequence(_R.READ_ONLY_PRIMARY, registered=True),
     _K.PRIMARY_SINGLE_REPLICA_DEAD: Consequence(about_replicas=True),
     _K.ALL_PRIMARY_REPLICAS_NOT_REPLICATING: Consequence(
@@ -218,7 +216,7 @@ class NoticeKind(enum.Enum):
     ERRANT_TRANSACTIONS = "a server has transactions that its primary lacks"
     CAN_REJOIN = "a former primary does not replicate"
     DETACHED = "a replica has no source"
-    DURABILITY_REDUCED = "commits wait for fewer replicas than before"
+    DURABILITY_REDUCED = "commits are not protected as the policy requires, or as before"
     SEVERAL_WRITABLE = "a replica is not read-only"
     REPLICA_UNFIT = "a replica may not be promoted"
     SEEN_TWICE = "two servers have the same server UUID"

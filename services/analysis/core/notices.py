@@ -240,6 +240,7 @@ class Reviewer:
         kinds = ((key, findings[key].kind) for key in members if key in findings)
         judged = {key: kind for key, kind in kinds if kind is not FindingKind.NO_PROBLEM}
         progress: dict[InstanceKey, Progress] = {}
+        registry = self._registry.registry
         context = ClusterContext(
             now,
             limits.lag,
@@ -248,6 +249,8 @@ class Reviewer:
             self._past_of(cluster_id),
             progress,
             self._view.guests(cluster_id),
+            self._registry.durability(cluster_id),
+            registry.durability[cluster_id].wait_count if cluster_id in registry.durability else 0,
         )
         view = ClusterView(self._view.clusters.get(cluster_id) or Cluster(cluster_id, cluster_id), instances, context)
         progress |= advance(self._progress.get(cluster_id, {}), instances, view.reference, self._view.at, limits.lag)

@@ -243,7 +243,7 @@ NOT_PROVEN_STILL: Final = Condition(
     "its binary log is not known to stand still", lambda c: not c.stale_position, _standstill
 )
 ENFORCES_EXACT_SEMI_SYNC: Final = Condition(
-    "the policy's enforce_exact_semi_sync_replicas is on",
+    "enforce_exact_semi_sync_replicas is on",
     lambda c: c.limits.enforce_exact_semi_sync_replicas,
     lambda c: _state(c.limits.enforce_exact_semi_sync_replicas),
 )

@@ -16,8 +16,8 @@ from typing import Any, Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.analysis.core.model import AnalysisLimits
-from services.shared.registry.items import Registry, Scope, begin_of, end_of
-from services.shared.registry.policy import values_of
+from services.shared.registry.items import Registry, Scope, begin_of, end_of, scopes_of
+from services.shared.registry.policy import Durability, values_of
 from services.shared.registry.settings import ANALYSIS, KNOWN
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -41,6 +41,11 @@ class RegistryView:
             key=lambda moment: moment[0],
         )
         return _differing(before.downtimes, registry.downtimes) | _differing(before.maintenances, registry.maintenances)
+
+    def durability(self, cluster_id: str) -> Durability | None:
+        """Return the durability that the policy sets for a cluster."""
+        policies = (self.registry.policies.get(scope) for scope in scopes_of(cluster_id))
+        return next((values_of(policy).get("durability") for policy in policies if policy and policy.durability), None)
 
     def due(self, now: datetime) -> set[Scope]:
         """Return the scopes in which a downtime or maintenance has begun or ended since the last call."""
@@ -95,7 +100,7 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
 
 def limits_with_policy(limits: AnalysisLimits, policy: pb.Policy) -> AnalysisLimits:
     """Return limits with those values of a policy on which findings depend."""
-    names = ("failure_timeout", "stall_timeout", "enforce_exact_semi_sync_replicas", "recover_read_only_primary")
+    names = ("failure_timeout", "stall_timeout", "recover_read_only_primary")
     return replace(limits, **{name: value for name, value in values_of(policy).items() if name in names})
 
 

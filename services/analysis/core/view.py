@@ -25,6 +25,7 @@ from services.analysis.core.replica import is_binlog_server, is_primary
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.observers import Observer
+from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
@@ -204,6 +205,8 @@ class ClusterContext:
         recoveries: Recoveries of the cluster that have ended, oldest first.
         progress: What the positions of its replicas prove.
         guests: Replicas of its servers that have several sources and belong to another cluster.
+        durability: That of its policy; None: none is set.
+        usual_wait_count: The number of acknowledgements per commit that the registry remembers.
     """
 
     now: datetime
@@ -213,6 +216,8 @@ class ClusterContext:
     recoveries: Sequence[EndedRecovery] = ()
     progress: Mapping[InstanceKey, Progress] = field(default_factory=dict)
     guests: Sequence[Instance] = ()
+    durability: Durability | None = None
+    usual_wait_count: int = 0
 
 
 class ClusterView:

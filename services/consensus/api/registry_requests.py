@@ -98,6 +98,7 @@ KINDS: Final[Mapping[str, Kind]] = {
         Kind("promotion_rule", ("instance",), required=("rule",)),
         Kind("tag", ("instance", "name")),
         Kind("server_key", ("instance",), required=("fingerprint",)),
+        Kind("durability_state", ("cluster_id",)),
         Kind("pool", ("name",)),
         Kind("cluster_name", ("cluster_id",), required=("alias",), check=_check_cluster_name),
         Kind("policy", ("scope",), reason_required=True, check=_check_policy),

@@ -186,8 +186,7 @@ _SUMMARIES: Final = {
     pb.RECOVERY_KIND_DEAD_INTERMEDIATE: _MOVED,
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVED,
     pb.RECOVERY_KIND_RECONNECT: "replicas of {failed} reconnected",
-    pb.RECOVERY_KIND_LOCKED_SEMI_SYNC: "blocked semi-sync commits of {failed} released",
-    pb.RECOVERY_KIND_TOO_MANY_SEMI_SYNC_REPLICAS: "semi-sync disabled on surplus replicas of {failed}",
+    pb.RECOVERY_KIND_RECONCILE: "durability settings applied to {failed} and its replicas",
     pb.RECOVERY_KIND_READ_ONLY_PRIMARY: "{failed} made writable",
 }
 

@@ -73,7 +73,6 @@ _OWN_DERIVED: Final = (
     "grey",
     "channels_left_over",
     "rewind",
-    "usual_acknowledgement_count",
     "unread_endpoints",
 )
 """Fields that no server reports: they are derived from all servers or come from the registry."""

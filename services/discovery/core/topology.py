@@ -81,7 +81,6 @@ class Topology:
         self._writes: dict[InstanceKey, GreyState] = {}
         self._rewinds: dict[InstanceKey, Rewind | None] = {}
         self._unread: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
-        self._acknowledgements: dict[str, int] = {}  # `Instance.usual_acknowledgement_count` by cluster.
         self._next_registry_change: datetime | None = None  # When the next downtime or maintenance begins or ends.
         self._roles = Roles(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
@@ -93,8 +92,6 @@ class Topology:
             self.instances[instance.key] = instance
             self._read[instance.key] = None
             self._annotations.remember(instance)
-            if instance.usual_acknowledgement_count:
-                self._acknowledgements[instance.cluster_id] = instance.usual_acknowledgement_count
         self.endpoints = Endpoints(self.instances, self.named_by)
         self._membership.place(set(self.instances))
         self._clusters.derive(self._membership.cluster_ids)
@@ -264,8 +261,6 @@ class Topology:
         self._writes.pop(key, None)
         self._rewinds.pop(key, None)
         self._unread.pop(key, None)
-        if old.leads:
-            self._acknowledgements.pop(old.cluster_id, None)
         self._peers.pop(key, None)
         self._read.pop(key, None)
         self._elsewhere.discard(key)
@@ -502,7 +497,6 @@ class Topology:
             addresses=self.names.addresses(instance.key.host) or instance.addresses,
             rewind=self._rewinds.get(instance.key, published.rewind),
             unread_endpoints=self._unread.get(instance.key, published.unread_endpoints),
-            usual_acknowledgement_count=self._usual_acknowledgements(instance, cluster_id, co_primary=co_primary),
             shares_uuid=(reading or instance.reading).last_check_valid and self._others_valid(instance),
             moved=self.endpoints.is_left(instance.key),
             resolves_elsewhere=instance.key in self._elsewhere,
@@ -510,16 +504,6 @@ class Topology:
         )
         grey = grey_state(derived, self._writes.get(instance.key), self._trends.get(instance.key))
         return derived if grey == derived.grey else altered(derived, grey=grey)
-
-    def _usual_acknowledgements(self, instance: Instance, cluster_id: str, *, co_primary: bool) -> int:
-        """Return `Instance.usual_acknowledgement_count`, which a new reading of a writable primary can raise."""
-        if instance.sources and not co_primary:
-            return 0
-        usual = self._acknowledgements.get(cluster_id, 0)
-        count = instance.semi_sync.acknowledgement_count or 0
-        if count > usual and instance.writable:
-            usual = self._acknowledgements[cluster_id] = count
-        return usual
 
     def _first_seen(self, instance: Instance, now: datetime) -> datetime | None:
         published = self.instances.get(instance.key)

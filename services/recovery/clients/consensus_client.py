@@ -179,6 +179,13 @@ class ConsensusClient:
         )
         await _call("", self.registry.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
 
+    async def set_durability_state(self, node: str, state: registry_pb2.DurabilityState) -> None:
+        """Store what is in force in a cluster; raise `JournalRefused` or `JournalUnavailable`."""
+        request = registry_pb2.SetDurabilityStateRequest(
+            request_id=str(uuid.uuid4()), owner=node or "recovery", durability_state=state, force=True
+        )
+        await _call("", self.registry.SetDurabilityState(request, timeout=_WRITE_TIMEOUT_S))
+
     async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
         request = pb.AcknowledgeRecoveriesRequest(owner=owner, comment=comment)
         if which.recovery_id:

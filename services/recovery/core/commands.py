@@ -9,6 +9,7 @@ from services.recovery.core.hooks import HookCall
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import PromotionPosition, Recovery
 from services.recovery.core.model.step import Step, StepState
+from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -86,9 +87,11 @@ class AttachCommand(Command):
 
     Attributes:
         replicas: Replicas of that source, whose channels may be copied.
+        remembered: The channel to copy without them.
     """
 
     replicas: tuple[Instance, ...] = ()
+    remembered: ReplicationChannel | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

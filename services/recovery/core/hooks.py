@@ -372,8 +372,6 @@ _POINTS: Final[Mapping[RecoveryKind, tuple[Points, Points]]] = {
     RecoveryKind.DEAD_INTERMEDIATE: (_FAILOVER, _MOVED),
     RecoveryKind.DEAD_GROUP_MEMBER: (_FAILOVER, _MOVED),
     RecoveryKind.READ_ONLY_PRIMARY: (_FAILOVER, _ANY),
-    RecoveryKind.LOCKED_SEMI_SYNC: ((), _ANY),
-    RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS: ((), _ANY),
 }
 """Hook points before and, if it succeeded, after a recovery; other kinds call no hooks."""
 

@@ -188,26 +188,31 @@ class SetSemiSync(Operation, frozen=True):
         source: Commits wait for replicas. Switching it off acknowledges every waiting commit to its client.
         replica: The server acknowledges, from the next start of its IO thread.
         replica_count: Number of replicas that a commit waits for; MariaDB always waits for one.
+        waits_without_replicas: Commits also wait while no replica is connected. True ends an earlier fallback.
     """
 
     source: bool | None = None
     replica: bool | None = None
     replica_count: int | None = None
     timeout: timedelta | None = None
+    wait_point: str | None = None
+    waits_without_replicas: bool | None = None
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return self.sql_for_plugin(dialect, *dialect.semi_sync_words)
+        return tuple(f"SET GLOBAL {name} = {value}" for name, value in self.variables(dialect).items())
 
-    def sql_for_plugin(self, dialect: Dialect, source: str, replica: str) -> tuple[str, ...]:
-        """Return the statements for a version of the plugin that has these names for the two sides."""
+    def variables(self, dialect: Dialect) -> dict[str, str]:
+        """Return the variables that it sets, in order."""
+        source, replica = dialect.semi_sync_words
         values = {
+            f"{source}_wait_point": self.wait_point if self.wait_point in ("AFTER_SYNC", "AFTER_COMMIT") else None,
+            f"{source}_wait_no_{replica}": self.waits_without_replicas,
             f"{source}_wait_for_{replica}_count": None if dialect.mariadb else self.replica_count,
             f"{source}_timeout": None if self.timeout is None else self.timeout // timedelta(milliseconds=1),
             f"{source}_enabled": self.source,
             f"{replica}_enabled": self.replica,
         }
-        given = ((name, value) for name, value in values.items() if value is not None)
-        return tuple(f"SET GLOBAL rpl_semi_sync_{name} = {_value(value)}" for name, value in given)
+        return {f"rpl_semi_sync_{name}": _value(value) for name, value in values.items() if value is not None}
 
     def apply(self, instance: Instance) -> Instance:
         values = {
@@ -215,6 +220,8 @@ class SetSemiSync(Operation, frozen=True):
             "replica_enabled": self.replica,
             "wait_for_replica_count": self.replica_count,
             "timeout": self.timeout,
+            "wait_point": self.wait_point,
+            "waits_without_replicas": self.waits_without_replicas,
         }
         given = {name: value for name, value in values.items() if value is not None}
         return altered(instance, semi_sync=altered(instance.semi_sync, **given))
@@ -225,8 +232,30 @@ class SetSemiSync(Operation, frozen=True):
         return () if source is None and replica is None else (SetSemiSync(source, replica),)
 
 
-def _value(value: int) -> str:
+def _value(value: object) -> str:
     return "ON" if value is True else "OFF" if value is False else str(value)
+
+
+class InstallSemiSync(Operation, frozen=True):
+    """MySQL: installs the plugin of the source side or of the replica side; `super_read_only` must be off."""
+
+    source: bool
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        side = dialect.semi_sync_words[0 if self.source else 1]
+        return (f"INSTALL PLUGIN rpl_semi_sync_{side} SONAME 'semisync_{side}.so'",)
+
+    def apply(self, instance: Instance) -> Instance:
+        return (SetSemiSync(source=False) if self.source else SetSemiSync(replica=False)).apply(instance)
+
+
+class PersistOptions(Operation, frozen=True):
+    """MySQL: sets variables for the next start, over the option file; the running server is not changed."""
+
+    options: dict[str, str]
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return tuple(f"SET PERSIST_ONLY {name} = {value}" for name, value in self.options.items())
 
 
 class ReleaseCommits(Operation, frozen=True):
@@ -446,6 +475,32 @@ class SetDelay(Operation, frozen=True):
 
     def discards_relay_log(self, before: Instance) -> bool:
         return not self.receiving
+
+
+class SetChannelTimers(Operation, frozen=True):
+    """Sets how soon a stopped IO thread will notice a lost connection, and connect again."""
+
+    channel: str
+    heartbeat_period: timedelta
+    connect_retry: timedelta
+    net_timeout: timedelta
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        word = dialect.source_word
+        options = [
+            f"{word}_HEARTBEAT_PERIOD = {self.heartbeat_period.total_seconds():.3f}",
+            f"{word}_CONNECT_RETRY = {self.connect_retry.total_seconds():.0f}",
+            *([] if dialect.mariadb else [f"{word}_RETRY_COUNT = 8640000"]),  # MySQL 8.4 gives up after 10 attempts.
+        ]
+        timeout = f"SET GLOBAL {dialect.net_timeout_variable} = {self.net_timeout.total_seconds():.0f}"
+        return change_channel(dialect, self.channel, *options), timeout
+
+    def apply(self, instance: Instance) -> Instance:
+        settings = instance.settings and replace(instance.settings, replica_net_timeout=self.net_timeout)
+        return _with_channel(altered(instance, settings=settings), self.channel, heartbeat_period=self.heartbeat_period)
+
+    def discards_relay_log(self, before: Instance) -> bool:
+        return not any(_running(channel) for channel in before.channels if channel.name == self.channel)
 
 
 class RequestPublicKey(Operation, frozen=True):

@@ -7,6 +7,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from primacy.consensus.v1.registry_pb2 import DurabilityState
+
 from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -18,9 +20,15 @@ class PlanningPolicy(Policy):
 
     Attributes:
         hands_off: Instances that must not be changed, and so are never promoted, with the reason.
+        remembered: What the registry has of the cluster; empty = nothing.
+        acknowledgers: The servers that may acknowledge: those of `remembered`, and those enabled by later recoveries.
+        reassigned: The servers that those recoveries have promoted or attached.
     """
 
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
+    remembered: DurabilityState = field(default_factory=DurabilityState)
+    acknowledgers: frozenset[InstanceKey] = frozenset()
+    reassigned: frozenset[InstanceKey] = frozenset()
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""

@@ -38,8 +38,13 @@ from services.recovery.execute import switchover
 from services.recovery.execute.applier import drain_relay_log
 from services.recovery.execute.change import change, read_details
 from services.recovery.execute.commits import why_no_commits
+from services.recovery.execute.configure import configure
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
-from services.recovery.execute.queries import is_as_started, read_semi_sync, read_server, read_settings
+from services.recovery.execute.queries import (
+    is_as_started,
+    read_configuration,
+    read_server,
+)
 from services.recovery.execute.rejoin import attach, clone
 from services.recovery.execute.replicas import freeze, reconnect, send_all
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
@@ -73,6 +78,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.PROMOTE: promote,
     StepKind.REPOINT: switchover.follow,
     StepKind.SEMI_SYNC: semi_sync,
+    StepKind.CONFIGURE: configure,
     StepKind.MAKE_READ_ONLY: change,
     StepKind.MAKE_WRITABLE: make_writable,
     StepKind.DETACH: detach,
@@ -397,7 +403,7 @@ class MysqlExecutor:
         try:
             with session:
                 state = read_server(session, instance)
-                return read_semi_sync(session, read_settings(session, state)) if settings else state
+                return read_configuration(session, state) if settings else state
         except MysqlError as error:
             return unreadable(instance, describe(error))
 

@@ -16,8 +16,7 @@ from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_read_lock
 from services.recovery.execute.queries import is_as_started, read_semi_sync
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
-from services.recovery.execute.waiting import polls
-from services.shared.mysql.errors import PrivilegeMissing, ServerTimeout, StatementFailed
+from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.key import InstanceKey
 
@@ -31,40 +30,12 @@ _LATER_EVENTS_S: Final = 10.0
 
 
 def semi_sync(work: AnyWork) -> StepResult:
-    """Set the variables; restart the IO thread of a replica if it must adopt them, and verify it."""
-    step = work.command.step
-    switches = step.operations_of(SetSemiSync)
-    if not switches:
-        return _release_commits(work)
-    restart = step.operations[len(switches) :]
-    work.send_all(switches, restart)
-    last = switches[-1]
-    if last.replica is None:
-        return work.done(
-            "waits for acknowledgements of replicas" if last.source else "does not wait for acknowledgements"
-        )
-    outcome = "acknowledges" if last.replica else "stopped acknowledging"
-    state = read_semi_sync(work.session, work.read())
-    if state.semi_sync.replica_status is last.replica:
-        return work.done(outcome)
-    if all(channel.io_state is ThreadState.OFF for channel in state.channels):
-        return work.done(f"{outcome} as soon as its IO thread is started")
-    work.send_all(restart)
-    for _ in polls(work.limits.connect_wait):
-        work.guard.wait_on()
-        state = read_semi_sync(work.session, work.read())
-        if state.semi_sync.replica_status is last.replica and state.replicating:
-            return work.done(outcome)
-    return work.failed("the setting was changed, but its replication did not adopt it in time")
-
-
-def _release_commits(work: AnyWork) -> StepResult:
-    """Make a primary write an event that is acknowledged, which releases all waiting commits."""
-    try:
-        work.send_all(work.command.step.operations)
-    except ServerTimeout as silent:
-        raise StepFailed(f"commits still wait: {describe(silent)}", work.command.step.operations) from None
-    return work.done("commits are acknowledged")
+    """Set the variables on a new primary, or on an old one that does not replicate yet."""
+    switches = work.command.step.operations_of(SetSemiSync)
+    work.send_all(switches)
+    return work.done(
+        "waits for acknowledgements of replicas" if switches[-1].source else "does not wait for acknowledgements"
+    )
 
 
 def disable_wait(work: AnyWork) -> None:
@@ -81,6 +52,7 @@ def promote(work: AnyWork) -> StepResult:
         channel.source == step.source and channel.io_state is not ThreadState.OFF for channel in state.channels
     )
     if settled and state.read_only is False and not state.super_read_only:
+        work.send_all(step.operations_of(SetSemiSync))
         admit_writes(work)
         return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
     switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)

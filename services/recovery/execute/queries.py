@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -45,7 +46,7 @@ from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
-from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
+from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings
 from services.shared.topology.sources import with_sources
 from services.shared.topology.value import altered
 
@@ -163,6 +164,7 @@ def read_semi_sync(session: FencedSession, instance: Instance) -> Instance:
     words = {_new_word(row): str(row["Value"]) for row in (*variables, *states)}
     if not variables:
         return replace(instance, semi_sync=SemiSync(priority=instance.semi_sync.priority))
+    timeout_ms = _number(words, "source_timeout")
     enabled, taken_over = (_switch(words, f"replica_{name}") for name in ("enabled", "status"))
     semi_sync = replace(
         instance.semi_sync,
@@ -170,15 +172,39 @@ def read_semi_sync(session: FencedSession, instance: Instance) -> Instance:
         source_status=_switch(words, "source_status"),
         replica_status=taken_over,
         replica_enabled=enabled and (taken_over or not instance.replicating),
-        wait_for_replica_count=_number(words, "source_wait_for_replica_count"),
+        wait_for_replica_count=1 if session.dialect.mariadb else _number(words, "source_wait_for_replica_count"),
+        timeout=None if timeout_ms is None else reported_span(timeout_ms / 1000),
+        wait_point=words.get("source_wait_point", ""),
+        waits_without_replicas=_switch(words, "source_wait_no_replica"),
         clients=_number(words, "source_clients"),
     )
     return replace(instance, semi_sync=semi_sync)
 
 
+_PERSISTED: Final = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"
+_AS_STARTED: Final = (
+    "SELECT VARIABLE_NAME AS name, IF(GLOBAL_VALUE_ORIGIN = 'SQL', NULL, GLOBAL_VALUE) AS value"
+    " FROM information_schema.SYSTEM_VARIABLES"
+)
+"""MariaDB shows the value that it started with only until a statement changes it."""
+_OF_DURABILITY: Final = " WHERE LOWER(VARIABLE_NAME) REGEXP '^rpl_semi_sync_|read_only$|_net_timeout$'"
+
+
+def read_configuration(session: FencedSession, instance: Instance) -> Instance:
+    """Read the settings of the channels and of semi-sync, and the startup options, of a server that was just read."""
+    dialect, settings = session.dialect, instance.settings or ServerSettings()
+    with suppress(PrivilegeMissing, StatementFailed):  # MySQL 5.7 has no table of startup options.
+        for row in session.query(f"SELECT @@GLOBAL.{dialect.net_timeout_variable} AS seconds")[0]:
+            settings = replace(settings, replica_net_timeout=reported_span(int(row["seconds"])))
+        rows = session.query((_AS_STARTED if dialect.mariadb else _PERSISTED) + _OF_DURABILITY)[0]
+        options = (f"{str(row['name']).lower()}={row['value']}" for row in rows if row["value"] is not None)
+        settings = replace(settings, startup_options=tuple(options))
+    return read_semi_sync(session, read_settings(session, replace(instance, settings=settings)))
+
+
 def _new_word(row: Row) -> str:
     name = str(row["Variable_name"]).lower().removeprefix("rpl_semi_sync_")
-    return name.replace("master_", "source_").replace("slave_", "replica_")
+    return name.replace("master_", "source_").replace("slave", "replica")
 
 
 def _switch(words: Mapping[str, str], name: str) -> bool | None:

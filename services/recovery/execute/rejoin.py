@@ -13,7 +13,7 @@ from services.recovery.core.operations import Clone, Operations, PersistReadOnly
 from services.recovery.core.positions import executed, missing, purged
 from services.recovery.execute.promotion import disable_wait
 from services.recovery.execute.queries import ReplicationAccount, read_server
-from services.recovery.execute.replicas import await_connected
+from services.recovery.execute.replicas import await_connected, set_replica_side
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
 from services.recovery.execute.switchover import copied_channel, release_as_replica
@@ -40,6 +40,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if state.read_only is not True:
         return work.failed("it is writable")
     disable_wait(work)
+    set_replica_side(work)
     after, kept_out = work.command.step.operations_of(PersistReadOnly), ""
     if not any(channel.source == source and channel.replicating for channel in state.channels):
         start = _set_source(work, state, source, after)
@@ -71,7 +72,7 @@ def _set_source(work: Work[AttachCommand], state: Instance, source: InstanceKey,
 def _channel_like(
     work: Work[AttachCommand], source: InstanceKey
 ) -> tuple[ReplicationChannel | None, ReplicationAccount | None]:
-    """Return the channel of another replica, with an account; without another replica, use the settings."""
+    """Return the channel of another replica, with an account; without another replica, the remembered one."""
     for replica in work.command.replicas:
         try:
             channel, account = copied_channel(work, replica.key, source)
@@ -82,7 +83,9 @@ def _channel_like(
     account = work.credentials.account or work.credentials.promoted.get(work.command.recovery.cluster_id)
     if account is None:
         return None, None
-    return ReplicationChannel(source, settings=ChannelSettings(user=account.user, get_public_key=True)), account
+    like = work.command.remembered or ReplicationChannel(source)
+    settings = like.settings or ChannelSettings(get_public_key=True)
+    return replace(like, settings=replace(settings, user=account.user)), account
 
 
 def clone(work: AnyWork) -> StepResult:

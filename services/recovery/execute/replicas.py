@@ -19,6 +19,7 @@ from services.recovery.core.operations import (
     ChangeSource,
     Operation,
     RequestPublicKey,
+    SetSemiSync,
     StartReplica,
     StopReplica,
     Threads,
@@ -34,7 +35,7 @@ from services.recovery.execute.applier import (
     may_have_partial_transaction,
     without_partial_transaction,
 )
-from services.recovery.execute.queries import read_settings
+from services.recovery.execute.queries import read_semi_sync, read_settings
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -62,6 +63,7 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
     channel = channel_from(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
+    set_replica_side(work)
     # From the new reading: the statement must repeat the current heartbeat period, or it resets it.
     stop, change, start = sequences.repoint(state, source, successor)
     try:
@@ -74,6 +76,16 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
     except StepFailed as failed:
         return work.later(failed)
     return await_connected(work, successor, channel or channel_from(state, source))
+
+
+def set_replica_side(work: AnyWork) -> None:
+    """Send the semi-synchronous settings of a step. A server that lacks a plugin replicates without it."""
+    step = work.command.step
+    for switch in step.operations_of(SetSemiSync):
+        state = read_semi_sync(work.session, work.instance).semi_sync
+        replica = None if state.replica_enabled is None else switch.replica
+        rest = step.operations[step.operations.index(switch) + 1 :]
+        work.send_all((SetSemiSync(switch.source if state.source_enabled else None, replica),), rest)
 
 
 def _repoint_by_gtid(

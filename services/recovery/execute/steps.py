@@ -27,6 +27,7 @@ from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     KillSessions,
     Operation,
+    PersistOptions,
     SetSemiSync,
     StartReplica,
     StopReplica,
@@ -37,6 +38,7 @@ from services.recovery.core.positions import applied_all, channel_from, executed
 from services.recovery.execute.queries import (
     Credentials,
     applier_activity,
+    read_semi_sync,
     read_server,
     with_account,
 )
@@ -132,7 +134,13 @@ class Work(Generic[CommandT_co]):
             case StopReplica() | StartReplica():
                 if not self.send_or_leave(operation, self.limits.stopping):
                     raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
-            case SetSemiSync():
+            case SetSemiSync(source=True, waits_without_replicas=True):
+                self._set_semi_sync(operation, self.limits.semi_sync)
+                # After a fallback, no commit waits until a replica has caught up, or the source side is enabled anew.
+                if read_semi_sync(self.session, self.instance).semi_sync.source_status is False:
+                    self.send(SetSemiSync(source=False))
+                    self.send(SetSemiSync(source=True))
+            case SetSemiSync() | PersistOptions():
                 self._set_semi_sync(operation, bound or self.limits.semi_sync)
             case _:
                 bound = bound or self.limits.statement
@@ -157,15 +165,15 @@ class Work(Generic[CommandT_co]):
         if self.session.dialect.mariadb:
             self.session.change(ADMIT, self.guard, bound)
 
-    def _set_semi_sync(self, switch: SetSemiSync, bound: timedelta) -> None:
+    def _set_semi_sync(self, switch: Operation, bound: timedelta) -> None:
         """Set the variables, under their older names on a new server that has loaded the older plugin."""
-        older_names = switch.sql_for_plugin(self.session.dialect, "master", "slave")
-        for statement, older in zip(self.sql(switch), older_names, strict=True):
+        for statement in self.sql(switch):
             try:
                 self.session.change(statement, self.guard, bound)
             except StatementFailed as error:
                 if error.number != _UNKNOWN_VARIABLE:
                     raise
+                older = statement.replace("_source", "_master").replace("_replica", "_slave")
                 self.session.change(older, self.guard, bound)
 
     def limit_lock_waits(self, timeout: timedelta) -> None:

@@ -35,14 +35,13 @@ from services.recovery.core.commands import (
     StepResult,
 )
 from services.recovery.core.model.errors import GivenUp
-from services.recovery.core.model.step import StepState
+from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.operations import (
     ChangeSource,
     Operations,
     RefuseAllWrites,
     SetReadLock,
     SetReadOnly,
-    SetSemiSync,
     StartReplica,
 )
 from services.recovery.core.positions import by_position, channel_from, executed, missing
@@ -53,12 +52,12 @@ from services.recovery.execute.queries import (
     changes_data,
     end_of_log,
     how_read_only,
-    read_semi_sync,
+    read_configuration,
     read_server,
     read_settings,
     unbound_accounts,
 )
-from services.recovery.execute.replicas import await_connected, repoint
+from services.recovery.execute.replicas import await_connected, repoint, set_replica_side
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import (
     LOCK_WAIT_TIMEOUT,
@@ -281,9 +280,9 @@ _WRITING: Final = (
 
 
 def preflight(work: AnyWork) -> StepResult:
-    """Check the requirements of a switchover on a server, or read who acknowledges; changes nothing."""
-    if work.command.recovery.kind.about_semi_sync:
-        return work.done("read", reading=read_semi_sync(work.session, work.read()))
+    """Check the requirements of a switchover on a server, or read its configuration; changes nothing."""
+    if work.command.recovery.kind is RecoveryKind.RECONCILE:
+        return work.done("read", reading=read_configuration(work.session, work.read()))
     state = read_settings(work.session, work.read())
     grants = tuple(str(next(iter(row.values()))) for row in work.session.query("SHOW GRANTS")[0])
     lacking = missing_privileges(grants, [Task.RECOVER], work.session.dialect)
@@ -375,7 +374,7 @@ def follow(work: Work[ApplierCommand]) -> StepResult:
     if not start:
         outcome = "its channel, if any, starts at the position of the new primary; it is not started"
         return unblock(work, outcome) if mariadb else work.done(outcome)
-    work.send_all(work.command.step.operations_of(SetSemiSync), start)
+    set_replica_side(work)
     if mariadb:
         return follow_and_unblock(work)
     end_application_sessions(work)

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.situation import is_current
+from services.recovery.core.situation import Situation, is_current
 from services.recovery.ports import Executor
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -29,6 +30,14 @@ def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: 
     around = {member.key: member for member in snapshot.members(cluster_id)} if cluster_id else {}
     around |= {key: snapshot.instances[key] for key in reported if key in snapshot.instances}
     return tuple(member for member in around.values() if member.reading.last_check_valid and member.key != failed)
+
+
+async def with_configuration(situation: Situation, executor: Executor) -> Situation:
+    """Return a situation with new readings of its live servers and their settings; the primary is read first."""
+    primary = await executor.read(situation.primary, settings=True)
+    others = (member for member in situation.cluster if member.key != primary.key and not member.reading.has_failed)
+    readings = await asyncio.gather(*(executor.read(member, settings=True) for member in others))
+    return replace(situation, snapshot=situation.snapshot.with_instances((primary, *readings)))
 
 
 class CurrentReadings:

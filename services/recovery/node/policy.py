@@ -22,6 +22,7 @@ from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node.state import NodeState
 from services.recovery.ports import Consensus
@@ -33,6 +34,7 @@ from services.shared.registry.policy import (
     values_of,
 )
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -100,7 +102,21 @@ class Policies:
         return cached.result
 
     def planning(self, cluster_id: str, *, automatic: bool) -> PlanningPolicy:
-        return replace(self.policy(cluster_id), hands_off=self._hands_off(automatic=automatic))
+        policy = replace(self.policy(cluster_id), hands_off=self._hands_off(automatic=automatic))
+        state = self._node_state.registry.durability.get(cluster_id, policy.remembered)
+        if not state.cluster_id and policy.durability is None:
+            return policy
+        # The intent of a step is replicated before it runs, so a server is listed before it acknowledges.
+        records = self._node_state.records_about(cluster_id, key_from_proto(state.primary))
+        steps = [step for record in records if record.log_index > state.journal_index for step in record.recovery.steps]
+        enabled = (step.instance for step in steps if any(switch.replica for switch in step.operations_of(SetSemiSync)))
+        reassigned = (step.instance for step in steps if step.kind in (StepKind.PROMOTE, StepKind.ATTACH))
+        return replace(
+            policy,
+            remembered=state,
+            acknowledgers=frozenset((*map(key_from_proto, state.acknowledgers), *filter(None, enabled))),
+            reassigned=frozenset(filter(None, reassigned)),
+        )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:
         """Raise an error unless servers in this scope may be changed."""

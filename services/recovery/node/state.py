@@ -216,6 +216,9 @@ class NodeState:
         self._note_changed(registry.scopes_changed_since(before))
         scopes = before.policies.keys() | registry.policies.keys()
         self._note_changed(scope for scope in scopes if before.policies.get(scope) != registry.policies.get(scope))
+        if registry.durability is not before.durability:
+            changed = (state for key, state in registry.durability.items() if state is not before.durability.get(key))
+            self._note_changed(Scope(state.cluster_id) for state in changed if state.strict)
         if complete:
             self.synced.add("registry")
         else:

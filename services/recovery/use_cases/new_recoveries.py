@@ -109,6 +109,10 @@ def reopening(node: RecoveryNode, primary: PublishedPrimary) -> Recovery:
     )
 
 
+def reconciliation(node: RecoveryNode, primary: PublishedPrimary) -> Recovery:
+    return replace(reopening(node, primary), kind=RecoveryKind.RECONCILE, expected_epoch=primary.epoch)
+
+
 def _new(
     node: RecoveryNode,
     kind: RecoveryKind,

@@ -46,6 +46,8 @@ NO_BLOCK: Final = timedelta()
 """Block period of requested recoveries: none."""
 
 
+_RECONCILE_S: Final = 3.0
+"""Longest wait of a request for a running reconciliation."""
 _SHORT_REST_S: Final = 0.2
 """Pause on a cluster after its recovery was refused or lost its lease."""
 _LONG_REST_S: Final = 5.0
@@ -71,6 +73,7 @@ class Recoveries:
         self._tasks = asyncio.TaskGroup()
         self._working: dict[str, asyncio.Task[None]] = {}
         self._resting: set[str] = set()
+        self._reconciling: set[str] = set()
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
         self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
@@ -125,6 +128,7 @@ class Recoveries:
             self._rest(cluster_id, _LONG_REST_S)
         finally:
             del self._working[cluster_id]
+            self._reconciling.discard(cluster_id)
             self._changed()
 
     def _fail_reply(self, reply: asyncio.Future[Any] | None, error: Exception) -> None:
@@ -153,6 +157,8 @@ class Recoveries:
             if not result.done():
                 result.set_result(self._node.state.records[recovery.recovery_id].recovery)
 
+        if recovery.cluster_id in self._reconciling:  # It is short, and the caller could not have known about it.
+            await asyncio.wait([self._working[recovery.cluster_id]], timeout=_RECONCILE_S)
         if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
             other = self._node.state.open_record(recovery.cluster_id)
             raise RecoveryOpen(recovery.cluster_id, other.recovery.recovery_id if other else "about to be registered")
@@ -176,6 +182,8 @@ class Recoveries:
             DomainError, JournalRefused: The log refused the registration or a later write.
         """
         _join(recovery)
+        if recovery.kind is RecoveryKind.RECONCILE:
+            self._reconciling.add(recovery.cluster_id)
         guard = self._node.lease.guard()
         if guard is None:
             raise LeaseLost("the lease expired before the recovery started")
@@ -254,6 +262,7 @@ class Recoveries:
         """
         for runner in self._running.values():
             gives_way = runner.recovery.change is not None or (promotes and runner.recovery.kind is RecoveryKind.REJOIN)
+            gives_way |= promotes and runner.recovery.kind is RecoveryKind.RECONCILE
             if runner.recovery.cluster_id == cluster_id and gives_way:
                 runner.preempt(by)
 

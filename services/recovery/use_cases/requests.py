@@ -19,6 +19,7 @@ from dataclasses import replace
 from services.recovery.core.change.change_context import ChangeContext, affected
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.directory import primary_to_replace, why_superseded
+from services.recovery.core.durability import why_unattainable
 from services.recovery.core.gates.registry_gates import end_of_maintenance
 from services.recovery.core.model.change import ChangePlan, ChangeRefused, ChangeRequest, InMaintenance
 from services.recovery.core.model.errors import (
@@ -34,14 +35,16 @@ from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation, dead_between, descendants_below
-from services.recovery.node.current_readings import members_around
+from services.recovery.node.current_readings import members_around, with_configuration
 from services.recovery.node.node import RecoveryNode
 from services.recovery.use_cases.new_recoveries import recovery_of_finding, rejoin, requested_change, requested_recovery
 from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.items import Scope, author
+from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
 from services.shared.topology.codes import code_for
@@ -269,6 +272,17 @@ class Requests:
             return await self._plan_rejoin(situation, target)
         return self._dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
 
+    async def plan_durability(self, primary: InstanceKey, durability: Durability | None) -> Plan:
+        """Plan the reconciliation of a cluster from new readings; None: for the durability of its policy."""
+        known = self._node.situation(self._instance(primary).key, automatic=True)
+        policy = replace(known.policy, durability=durability or known.policy.durability)
+        situation = replace(known, kind=RecoveryKind.RECONCILE, policy=policy)
+        if not known.primary.reading.has_failed:
+            situation = await with_configuration(situation, self._node.executor)
+        if obstacle := why_unattainable(situation):
+            return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
+        return self._dry_run(situation)
+
     def _instance(self, endpoint: InstanceKey) -> Instance:
         instance = self._policies.topology().at(endpoint)
         if instance is None:
@@ -330,7 +344,7 @@ class Requests:
         if not plan.cluster_id:
             raise InstanceUnknown(str(plan.instance))
         record = self._state.open_record(plan.cluster_id)
-        if record is not None:
+        if record is not None and record.recovery.kind is not RecoveryKind.RECONCILE:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
         instances = self._policies.topology().instances
         for key in sorted({step.instance for step in plan.steps if step.instance}):

@@ -191,6 +191,11 @@ class Dialect:
         return "transaction_read_only" if self._since(5, 7, 20) else "tx_read_only"
 
     @property
+    def net_timeout_variable(self) -> str:
+        """Name of the variable that limits how long a replica waits for a silent source."""
+        return "replica_net_timeout" if self._since(8, 0, 26) else "slave_net_timeout"
+
+    @property
     def source_word(self) -> str:
         """Prefix of channel options: `SOURCE` or `MASTER`."""
         return "SOURCE" if self._since(8, 0, 23) else "MASTER"

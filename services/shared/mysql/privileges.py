@@ -21,6 +21,8 @@ class Task(Enum):
     LIST_EVENTS = "see which scheduled events run on a primary"
     RECOVER = "change replication and `read_only`"
     FENCE = "stop the writes of administrators, and end an applier that waits for the rest of a transaction"
+    PERSIST = "keep the settings of a durability, and `super_read_only`, after a restart"
+    INSTALL_PLUGINS = "install missing semi-sync plugins; it is enough on the table `mysql.plugin`"
     MOVE_EVENTS = "run the old primary's scheduled events on the new one"
     INJECT_TAGGED = "inject empty transactions whose GTIDs have a tag"
     PURGE = "purge binary logs"
@@ -29,7 +31,7 @@ class Task(Enum):
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
 """The tasks of discovery's account."""
-RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE)
+RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE, Task.PERSIST)
 """The tasks of recovery's account. The remaining tasks are optional."""
 
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
@@ -57,6 +59,8 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         **reading,
         Task.RECOVER: ("RELOAD", "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN"),
         Task.FENCE: ("SYSTEM_USER",),
+        Task.PERSIST: ("PERSIST_RO_VARIABLES_ADMIN",),
+        Task.INSTALL_PLUGINS: ("INSERT",),
         Task.MOVE_EVENTS: (dialect.definer_privilege,),
         Task.INJECT_TAGGED: ("TRANSACTION_GTID_TAG",) if dialect.tags_gtids else (),
         Task.PURGE: ("BINLOG_ADMIN",),

@@ -58,6 +58,7 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "tag": ("tags", lambda tag: (key_from_proto(tag.instance), tag.name)),
     "pool": ("pools", lambda pool: pool.name),
     "cluster_name": ("names", lambda name: name.cluster_id),
+    "durability_state": ("durability", lambda state: state.cluster_id),
     "policy": ("policies", Scope.of),
     "setting": ("settings", lambda setting: setting.name),
 }
@@ -85,6 +86,7 @@ class Registry:
     names: Mapping[str, pb.ClusterName] = field(default_factory=dict)
     policies: Mapping[Scope, pb.Policy] = field(default_factory=dict)
     settings: Mapping[str, pb.Setting] = field(default_factory=dict)
+    durability: Mapping[str, pb.DurabilityState] = field(default_factory=dict)
     policy_revision: int = 0
 
     def after(self, message: pb.WatchRegistryResponse, *, first: bool = False) -> Registry:

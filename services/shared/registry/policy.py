@@ -31,6 +31,19 @@ class Mode(enum.Enum):
     """Carry out recoveries."""
 
 
+class Durability(enum.Enum):
+    """How commits are protected, from least to most; see `docs/durability.md`."""
+
+    ASYNC = "async"
+    SEMI_SYNC = "semi_sync"
+    STRICT = "strict"
+    STRICT_CROSS_SITE = "strict_cross_site"
+
+    @property
+    def is_strict(self) -> bool:
+        return self in (Durability.STRICT, Durability.STRICT_CROSS_SITE)
+
+
 class LossRule(enum.Enum):
     """How much a failover may lose."""
 
@@ -68,7 +81,10 @@ class Policy:
     """
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
-    loss_rule: LossRule = _field(LossRule.AVAILABILITY_FIRST, "How much a failover may lose.", "loss")
+    durability: Durability | None = _field(None, "How commits are protected; recovery configures the servers.")
+    loss_rule: LossRule = _field(
+        LossRule.AVAILABILITY_FIRST, "How much a failover may lose, unless durability is strict.", "loss"
+    )
     max_lost_transactions: int | None = _field(None, "Maximum number of lost transactions for `bounded`.", "max-lost")
     fence_required: bool = _field(False, "Promote only after the former primary was fenced.", "fence")
     min_observers: int | None = _field(None, "Number of nodes that must find a primary dead.", "observers")
@@ -89,14 +105,16 @@ class Policy:
     move_events: bool = _field(True, "Enable the scheduled events of the old primary on the new one.")
     detach_lost_replicas: bool = _field(True, "Keep lost replicas from connecting to the former primary.")
     lost_downtime: timedelta = _field(timedelta(days=365), "Downtime of replicas that a failover lost.")
-    enforce_exact_semi_sync_replicas: bool = _field(False, "Keep exactly as many semi-sync replicas as required.")
-    recover_locked_semi_sync: bool = _field(False, "Enable semi-sync on replicas if commits are blocked without it.")
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
     rejoin_automatically: bool = _field(False, "Let former primaries rejoin if nothing is lost by it.")
     rejoin_extra: RejoinExtra = _field(RejoinExtra.QUARANTINE, "What a rejoin does with unacknowledged transactions.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
+
+    @property
+    def is_strict(self) -> bool:
+        return self.durability is not None and self.durability.is_strict
 
     def scope_of(self, name: str) -> Scope | None:
         """Return the scope whose policy sets a field; None if it has its default."""
@@ -158,6 +176,9 @@ def effective_policy(
             overrides = values_of(policies[scope])
             values |= overrides
             sources |= dict.fromkeys(overrides, policies[scope])
+    if "durability" in values and values["durability"].is_strict:
+        values |= {"loss_rule": LossRule.LOSSLESS, "max_lost_transactions": None}
+        sources |= dict.fromkeys(("loss_rule", "max_lost_transactions"), sources["durability"])
     rank = list(Mode).index
     if "mode" in values and rank(values["mode"]) > rank(defaults.mode):
         del values["mode"], sources["mode"]

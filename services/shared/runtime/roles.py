@@ -77,11 +77,11 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.RegistryService": {
         _V: "GetPrimary ListPrimaries WatchPrimaries ListDowntimes ListMaintenances ListPromotionRules ListTags "
-        "ListPools ListClusterNames ListPolicies ListSettings ListServerKeys WatchRegistry",
+        "ListPools ListClusterNames ListPolicies ListSettings ListServerKeys ListDurabilityStates WatchRegistry",
         _O: "BeginDowntime EndDowntime BeginMaintenance EndMaintenance SetPromotionRule DeletePromotionRule SetTag "
         "DeleteTag SetPool DeletePool SetClusterName DeleteClusterName DeleteServerKey",
-        _A: "SetPolicy DeletePolicy SetSetting DeleteSetting",
-        _N: "PublishPrimary PinServerKey",
+        _A: "SetPolicy DeletePolicy DeleteDurabilityState SetSetting DeleteSetting",
+        _N: "PublishPrimary PinServerKey SetDurabilityState",
     },
     "primacy.consensus.v1.JournalService": {
         _V: "GetRecord ListRecords WatchRecords",

@@ -172,7 +172,6 @@ class Instance(Value, frozen=True):
     """When it was last seen to commit a client's write although it is read-only; None = it does not do so now."""
     restart_gtid_set: str | None = None
     rewind: Rewind | None = None
-    usual_acknowledgement_count: int = 0
     unread_endpoints: tuple[UnreadEndpoint, ...] = ()
     shares_uuid: bool = False
     moved: bool = False

@@ -96,8 +96,7 @@ _OF_POLICY: Final[Spellings] = {
     "LowerReplicaVersionAllowed": ("lower_replica_version_allowed", _unchanged),
     "VerifyReplicationFilters": ("verify_replication_filters", _unchanged),
     "CoMasterRecoveryMustPromoteOtherCoMaster": ("co_primary_must_promote_other", _unchanged),
-    "EnforceExactSemiSyncReplicas": ("enforce_exact_semi_sync_replicas", _unchanged),
-    "RecoverLockedSemiSyncMaster": ("recover_locked_semi_sync", _unchanged),
+    "RecoverLockedSemiSyncMaster": None,  # Part of every durability.
     "RecoverNonWriteableMaster": ("recover_read_only_primary", _unchanged),
     "ReasonableMaintenanceReplicationLagSeconds": ("reasonable_maintenance_lag", _as_duration),
 }

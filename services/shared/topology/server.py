@@ -96,6 +96,7 @@ class ServerSettings:
     offline_mode: bool | None = None
     enforce_gtid_consistency: str = ""
     idle_events: tuple[IdleEvent, ...] = ()
+    startup_options: tuple[str, ...] = ()
 
 
 class GroupMemberState(enum.Enum):

@@ -30,10 +30,7 @@ from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
 
-WAITS_LONG = ("--rpl-semi-sync-source-timeout=600000",)
 ENABLED = {
-    "enforce_exact_semi_sync_replicas": True,
-    "recover_locked_semi_sync": True,
     "recover_read_only_primary": True,
 }
 QUICK = {
@@ -88,48 +85,21 @@ async def has(instance: LabInstance, *numbers: int) -> bool:
 
 
 async def test_every_kind_but_the_failover_goes_from_its_finding_to_its_action(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> i(r s) x", semi_sync=True, behind_proxies=True, options=WAITS_LONG)
+    fleet = await lab.deploy("p -> i(r s) x", behind_proxies=True)
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=QUICK) as suite:
         await suite.set_policy(**ENABLED)
         await suite.settled(fleet)
+        await insert(fleet["p"], 1)
+        await insert(fleet["p"], 2)
         for story in STORIES:
             await story(suite, fleet)
             print(f"{story.__name__}: done")
 
 
-async def too_many_replicas_acknowledge(suite: Suite, fleet: Fleet) -> None:
-    """`p` waits for one, and both acknowledge: the surplus is switched off."""
-    recovery = await closed(suite, pb.RECOVERY_KIND_TOO_MANY_SEMI_SYNC_REPLICAS, fleet["p"])
-    assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert recovery.successor == recovery.failed, "the primary stays the primary"
-    assert len(await acknowledging(fleet)) == 1
-    await insert(fleet["p"], 1)
-
-
-async def acknowledging(fleet: Fleet) -> list[LabInstance]:
-    direct = (fleet["i"], fleet["x"])
-    return [each for each in direct if each.running and await each.status("Rpl_semi_sync_replica_status") == "ON"]
-
-
-async def commits_wait_for_nobody(suite: Suite, fleet: Fleet) -> None:
-    """The one that acknowledged does no more, and a commit hangs: a replica is switched on, and the commit ends."""
-    (only,) = await acknowledging(fleet)
-    await only.execute(
-        "SET GLOBAL rpl_semi_sync_replica_enabled = OFF", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"
-    )
-    writing = asyncio.create_task(fleet["p"].execute("INSERT INTO app.writes (id) VALUES (2)", timeout_s=60))
-    recovery = await closed(suite, pb.RECOVERY_KIND_LOCKED_SEMI_SYNC, fleet["p"])
-    assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    await writing
-    assert len(await acknowledging(fleet)) == 1
-
-
 async def intermediate_is_dead(suite: Suite, fleet: Fleet) -> None:
     """Its replicas follow its sibling; it comes back as a replica like any other."""
     i, x = fleet["i"], fleet["x"]
-    await fleet["p"].execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")  # Else commits would wait meanwhile.
     await fleet.caught_up()
-    await seen(suite, lambda known: known[fleet["p"].endpoint].semi_sync.source_enabled is False)
     i.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_INTERMEDIATE, i)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
@@ -256,8 +226,6 @@ async def co_primary_that_was_read_only_is_dead(suite: Suite, fleet: Fleet) -> N
 
 
 STORIES = (
-    too_many_replicas_acknowledge,
-    commits_wait_for_nobody,
     intermediate_is_dead,
     primary_is_read_only,
     replicas_connect_anew,

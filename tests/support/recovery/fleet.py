@@ -131,6 +131,8 @@ class FakeFleet:
                 return StepResult(number, StepState.DONE)
             case StepKind.SEMI_SYNC:
                 return self._semi_sync(command, key)
+            case StepKind.CONFIGURE:
+                return replace(self._semi_sync(command, key), reading=self.servers[key])
             case StepKind.CHANGE | StepKind.UNDO:
                 if command.step.source is not None:
                     self._thread(key, source=command.step.source, io_state=ThreadState.ON)

@@ -117,9 +117,6 @@ CASES = [
     ),
     pytest.param((replace(P, rewind=Rewind(START)), R1), {A.PRIMARY_REWOUND: ["db0"]}, id="rewound"),
     pytest.param((waits(source_status=False), R1), {A.DURABILITY_REDUCED: ["db0"]}, id="fallen-back"),
-    pytest.param(
-        (replace(P, usual_acknowledgement_count=1), R1), {A.DURABILITY_REDUCED: ["db0"]}, id="semi-sync-switched-off"
-    ),
     pytest.param((P, R1, R2), {}, id="healthy"),
     pytest.param((P, replace(R1, read_only=False), R2), {A.SEVERAL_WRITABLE: ["db1"]}, id="writable-replica"),
     pytest.param((P, replace(R1, read_only=None), R2), {}, id="not-known-to-be-writable"),

@@ -150,7 +150,9 @@ async def test_preflight_of_servers_that_tell_nothing_finds_nothing_fine(served:
     ],
 )
 async def test_preflight_looks_at_the_account_of_recoveries(served: Served, hosts: list[str], said: str) -> None:
-    may = "SELECT, PROCESS, EVENT, REPLICATION CLIENT, REPLICATION SLAVE, SUPER, SYSTEM_USER"
+    may = (
+        "SELECT, PROCESS, EVENT, REPLICATION CLIENT, REPLICATION SLAVE, SUPER, SYSTEM_USER, PERSIST_RO_VARIABLES_ADMIN"
+    )
     rows = {
         "SELECT CURRENT_USER() AS account": [{"account": "primacy@%"}],
         "SHOW GRANTS": [{"g": "GRANT ALL PRIVILEGES ON *.* TO `primacy`@`%`"}],

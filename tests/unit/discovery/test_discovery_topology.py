@@ -17,7 +17,7 @@ from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import reading_update_of, renewed
-from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
+from services.shared.topology.server import Flavor, MariadbGtidState
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result, uuid
@@ -435,10 +435,3 @@ def test_rewind_of_a_primary_is_recorded(after: Instance, lost: str | None) -> N
     topology.apply(result(after, at_s=60))
     rewind = topology.instances[after.key].rewind
     assert (None if rewind is None else rewind.gtid_set.partition(":")[2]) == lost
-
-
-def test_successor_inherits_the_usual_acknowledgements() -> None:
-    in_force = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=2, clients=2)
-    topology = topology_of(replace(P, read_only=False, semi_sync=in_force), R1)
-    topology.apply(result(instance("r1"), at_s=10))
-    assert topology.instances[R1.key].usual_acknowledgement_count == 2

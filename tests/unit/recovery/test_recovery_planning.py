@@ -12,12 +12,10 @@ from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan,
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.plan.planning import kind_if_dead
-from services.recovery.core.plan.semi_sync import acknowledges_at_start
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
-from services.shared.topology.server import SemiSync
 from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
@@ -118,117 +116,6 @@ KINDS = [
 @pytest.mark.parametrize(("instances", "kind"), KINDS)
 def test_place_in_the_topology_says_what_its_death_is(instances: tuple[Instance, ...], kind: RecoveryKind) -> None:
     assert kind_if_dead(Situation(snapshot(*instances), P, NOW)) is kind
-
-
-# Semi-synchronous replication.
-
-LOCKED, TOO_MANY = RecoveryKind.LOCKED_SEMI_SYNC, RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS
-ENOUGH = PlanningPolicy(recover_locked_semi_sync=True)
-EXACT = PlanningPolicy(enforce_exact_semi_sync_replicas=True)
-
-
-def waiting(count: int, clients: int) -> Instance:
-    semi_sync = SemiSync(source_enabled=True, source_status=True, wait_for_replica_count=count, clients=clients)
-    return primary(reading=READ, semi_sync=semi_sync)
-
-
-def acker(name: str, enabled: bool | None, priority: int | None = None, **facts: Any) -> Instance:
-    semi_sync = SemiSync(replica_enabled=enabled, priority=priority, source_enabled=facts.pop("source_enabled", None))
-    return replica(name, io_state=ThreadState.ON, semi_sync=semi_sync, **facts)
-
-
-def switched(made: Plan) -> list[str]:
-    return [
-        f"{step.instance.host} {'on' if 'ON' in next(s for s in step.statements if 'replica_' in s) else 'off'}"
-        for step in made.steps
-        if step.kind is StepKind.SEMI_SYNC and step.instance not in (None, P)
-    ]
-
-
-SWITCHES = [
-    pytest.param(waiting(1, 0), [acker("a", False), acker("b", False)], ENOUGH, ["a on"], id="enough: as many as lack"),
-    pytest.param(
-        waiting(2, 1), [acker("a", True), acker("b", False), acker("c", False)], ENOUGH, ["b on"], id="one more"
-    ),
-    pytest.param(waiting(1, 2), [acker("a", False)], ENOUGH, [], id="enough already: nobody is switched on"),
-    pytest.param(waiting(1, 0), [acker("a", False, 1), acker("b", False, 2)], ENOUGH, ["b on"], id="by priority"),
-    pytest.param(waiting(1, 0), [acker("a", False, 0), acker("b", False, 3)], ENOUGH, ["b on"], id="0 is never"),
-    pytest.param(
-        waiting(1, 0),
-        [acker("a", False), acker("b", False, promotion_rule=PromotionRule.PREFER)],
-        ENOUGH,
-        ["b on"],
-        id="then by promotion rule",
-    ),
-    pytest.param(waiting(1, 0), [acker("a", None), acker("b", False)], ENOUGH, ["b on"], id="no plugin"),
-    pytest.param(
-        waiting(1, 0), [acker("a", False, reading=UNREADABLE), acker("b", False)], ENOUGH, ["b on"], id="unreachable"
-    ),
-    pytest.param(
-        waiting(1, 2), [acker("a", True), acker("b", True)], EXACT, ["b off"], id="exact: the surplus is switched off"
-    ),
-    pytest.param(
-        waiting(1, 1), [acker("a", True, 1), acker("b", False, 2)], EXACT, ["b on", "a off"], id="exact: on before off"
-    ),
-    pytest.param(waiting(1, 1), [acker("a", True, 0), acker("b", True, 1)], EXACT, ["a off"], id="exact: never is off"),
-]
-
-
-@pytest.mark.parametrize(("source", "replicas", "policy", "expected"), SWITCHES)
-def test_which_replicas_acknowledge(
-    source: Instance, replicas: list[Instance], policy: PlanningPolicy, expected: list[str]
-) -> None:
-    for kind in (LOCKED, TOO_MANY) if policy is EXACT else (LOCKED,):
-        made = planned(source, *replicas, kind=kind, policy=policy)
-        assert switched(made) == expected
-        assert (made.chosen == P) is bool(expected)
-
-
-def stopped_acker(enabled: bool | None, priority: int | None = 1, **facts: Any) -> Instance:
-    standing = acker("a", enabled, priority, **facts)
-    return replace(standing, channels=tuple(replace(each, io_state=ThreadState.OFF) for each in standing.channels))
-
-
-AT_START = [
-    pytest.param(stopped_acker(False), waiting(1, 1), PlanningPolicy(), True, id="its priority says so"),
-    pytest.param(stopped_acker(True), waiting(1, 1), PlanningPolicy(), None, id="it does"),
-    pytest.param(stopped_acker(False, 0), waiting(1, 1), PlanningPolicy(), None, id="it has none"),
-    pytest.param(
-        stopped_acker(True, promotion_rule=PromotionRule.MUST_NOT), waiting(1, 1), PlanningPolicy(), False, id="a rule"
-    ),
-    pytest.param(stopped_acker(False), waiting(1, 0), ENOUGH, True, id="enough: one lacks"),
-    pytest.param(stopped_acker(False), waiting(1, 1), ENOUGH, None, id="enough: none lacks"),
-    pytest.param(stopped_acker(True, 1), waiting(1, 1), EXACT, False, id="exact: another one is first"),
-    pytest.param(stopped_acker(False, 3), waiting(1, 1), EXACT, True, id="exact: it is first"),
-    pytest.param(stopped_acker(None), waiting(1, 0), EXACT, None, id="no plugin"),
-]
-
-
-@pytest.mark.parametrize(("standing", "source", "policy", "expected"), AT_START)
-def test_whether_a_replica_that_is_started_acknowledges(
-    standing: Instance, source: Instance, policy: PlanningPolicy, expected: bool | None
-) -> None:
-    around = Situation(snapshot(source, standing, acker("b", True, 2)), P, NOW, policy)
-    assert acknowledges_at_start(around, standing) is expected
-
-
-def test_semi_sync_options_that_are_off_are_named() -> None:
-    servers = (waiting(1, 0), acker("a", False))
-    for kind, policy in ((LOCKED, PlanningPolicy()), (TOO_MANY, ENOUGH)):
-        made = planned(*servers, kind=kind, policy=policy)
-        assert made.refusal is PlanRefusal.NOT_ENABLED
-        assert "enforce_exact_semi_sync_replicas" in made.refusal_reason
-
-
-def test_replica_that_acknowledges_does_not_wait_itself() -> None:
-    made = planned(waiting(1, 0), acker("a", False, source_enabled=True), kind=LOCKED, policy=ENOUGH)
-    switch = next(step for step in made.steps if step.kind is StepKind.SEMI_SYNC)
-    assert switch.statements == (
-        "SET GLOBAL rpl_semi_sync_source_enabled = OFF",
-        "SET GLOBAL rpl_semi_sync_replica_enabled = ON",
-        "STOP REPLICA IO_THREAD",
-        "START REPLICA IO_THREAD",
-    )
 
 
 # A read-only primary.

@@ -22,7 +22,7 @@ from services.recovery.core.positions import applied_all, drained
 from services.recovery.core.procedures.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import MariadbGtidState
@@ -46,7 +46,9 @@ from tests.support.recovery.topologies import (
     snapshot,
 )
 
-POLICY = PlanningPolicy(recover_locked_semi_sync=True)
+
+def policy_of(recovery: Recovery) -> PlanningPolicy:
+    return PlanningPolicy(durability=Durability.STRICT if recovery.kind is RecoveryKind.RECONCILE else None)
 
 
 def fleet_of(*servers: Instance) -> FakeFleet:
@@ -59,8 +61,8 @@ def recovery_of(kind: RecoveryKind, **facts: Any) -> Recovery:
     return Recovery("r-1", kind, CLUSTER, facts.pop("failed", P), started_by="ada", start_time=NOW, **facts)
 
 
-def run(fleet: FakeFleet, recovery: Recovery, policy: PlanningPolicy = POLICY, **options: Any) -> Recovery:
-    machine = RecoveryMachine(recovery, policy=policy)
+def run(fleet: FakeFleet, recovery: Recovery, policy: PlanningPolicy | None = None, **options: Any) -> Recovery:
+    machine = RecoveryMachine(recovery, policy=policy or policy_of(recovery))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(recovery), fleet, **options)
     return machine.recovery
 
@@ -135,7 +137,7 @@ SCENARIOS = [
     (recovery_of(RecoveryKind.REJOIN, successor=key("a")), [primary(reading=READ), PROMOTED]),
     (recovery_of(RecoveryKind.RESTARTED_PRIMARY), [primary(reading=READ, read_only=True), live("a", read_only=False)]),
     (
-        recovery_of(RecoveryKind.LOCKED_SEMI_SYNC),
+        recovery_of(RecoveryKind.RECONCILE),
         [
             primary(reading=READ, semi_sync=replace(SEMI_SYNC, clients=0)),
             live("a", semi_sync=replace(ACKER, replica_enabled=False)),
@@ -159,7 +161,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
     assert run(undisturbed, recovery).state is RecoveryState.SUCCEEDED
     for crash_at in count():
         fleet, journal = fleet_of(*servers), Journal(recovery, left=crash_at if after == "write" else 1000)
-        machine = RecoveryMachine(recovery, policy=POLICY)
+        machine = RecoveryMachine(recovery, policy=policy_of(recovery))
         try:
             drive(
                 machine, machine.start(fleet.snapshot(), NOW), journal, fleet, crash_at if after == "command" else 1000
@@ -168,7 +170,9 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
         except Crash:
             journal.left = 1000
         steps = tuple(step_from_proto(step_to_proto(step)) for step in journal.recovery.steps)
-        machine = RecoveryMachine(recovery_from_proto(recovery_to_proto(journal.recovery), steps), policy=POLICY)
+        machine = RecoveryMachine(
+            recovery_from_proto(recovery_to_proto(journal.recovery), steps), policy=policy_of(recovery)
+        )
         drive(machine, machine.resume(fleet.snapshot(), NOW), journal, fleet)
         assert journal.recovery.state is RecoveryState.SUCCEEDED, (crash_at, journal.recovery.error)
         assert fleet.servers == undisturbed.servers, crash_at

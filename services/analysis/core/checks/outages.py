@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.core.checks.losses import start_afresh
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
+from services.shared.registry.durability import why_not_in_force
+from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -96,7 +97,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         held = "`primacy blockers` shows why no automatic recovery starts"
         return _answer(first, str(first.key)), f"`primacy failover {first.key}`; {held}"
     if view.context.judged.get(first.key) is _LOCKED:
-        remedy = f"`primacy recover {first.key}`, or SET GLOBAL rpl_semi_sync_source_enabled = OFF there"
+        remedy = _unblock_commits(first)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
     if first.sources:
         return (
@@ -227,16 +228,24 @@ def not_online(view: ClusterView) -> Iterator[Seen]:
             yield Seen(member.key, f"its state in the group is {group.state.value}", remedy)
 
 
-def required_acknowledgements(primary: Instance) -> int:
-    """Return the number of replicas that should acknowledge each commit: as before, and at least as configured."""
-    state = primary.semi_sync
-    configured = (state.wait_for_replica_count or 0) if state.source_enabled else 0
-    return max(configured, primary.usual_acknowledgement_count)
+def _unblock_commits(primary: Instance) -> str:
+    lower = f"`primacy policy set {primary.cluster_id} --durability async --reason …`"
+    return f"start or repair a replica that acknowledges; or accept unprotected writes: {lower}"
 
 
 def less_durable(view: ClusterView) -> Iterator[Seen]:
     for primary in view.writers:
-        state, required = primary.semi_sync, required_acknowledgements(primary)
+        state, durability = primary.semi_sync, view.context.durability
+        if durability is not None and primary.group is None:
+            if cause := why_not_in_force(durability, primary, view.in_order()):
+                level = value_text(durability)
+                plan = f"`primacy policy set {primary.cluster_id} --durability {level} --plan --reason …`"
+                remedy = _unblock_commits(primary) if state.lacks_replicas else f"{plan} shows what is missing"
+                yield Seen(primary.key, f"durability is {level}, but {cause}", remedy)
+            continue
+        required = max(
+            (state.wait_for_replica_count or 0) if state.source_enabled else 0, view.context.usual_wait_count
+        )
         count = state.acknowledgement_count
         if count is None or count >= required:
             continue
@@ -245,7 +254,8 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
             remedy = "repair the replicas, or enable semi-synchronous replication on more of them"
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
-            remedy = f"restore its semi-synchronous settings; if the change is intended: {start_afresh(primary.key)}"
+            accept = f"primacy policy set {primary.cluster_id} --durability {'semi-sync' if count else 'async'}"
+            remedy = f"restore its semi-synchronous settings; if the change is intended: `{accept} --reason …`"
         yield Seen(primary.key, f"{required} of its replicas should acknowledge each commit, but {cause}", remedy)
 
 

@@ -10,10 +10,11 @@ from typing import Annotated, Any, Final, get_args, get_type_hints
 
 import typer
 from primacy.consensus.v1 import registry_pb2 as pb
-from primacy.recovery.v1 import policy_pb2
+from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import names_instance, parse_endpoint, parse_optional_span
 from services.ctl.client import RECOVERY, REGISTRY
+from services.ctl.commands.registry.durability import await_durability, durability_lines, plan_durability
 from services.ctl.commands.registry.requests import (
     Author,
     ExpiryOption,
@@ -25,11 +26,14 @@ from services.ctl.commands.registry.requests import (
     write,
 )
 from services.ctl.failure import CtlError, Exit
-from services.ctl.session import CommandSession, command
+from services.ctl.output import OutputFormat
+from services.ctl.session import CommandSession, command, continues
+from services.ctl.text import line
 from services.ctl.views.registry import standing_lines
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import (
     FIELDS,
+    Durability,
     Policy,
     option_name,
     stored_policy,
@@ -91,12 +95,14 @@ async def set_policy(
     scope: ScopeArgument,
     reason: WhyOption,
     replace: Annotated[bool, typer.Option("--replace", help="Remove all other fields from the scope.")] = False,
+    plan: Annotated[bool, typer.Option("--plan", help="Only show what --durability would change.")] = False,
     span: ExpiryOption = "",
     force: ForceOption = False,
     **options: Any,
 ) -> None:
     """Set fields of the policy of a scope, and keep its others. Fields that it does not set are inherited.
 
+    With --durability for a cluster, it shows the statements and the price, and waits until they are in force.
     Exit code 2 if the policy contradicts itself or related policies.
     """
     values = {
@@ -110,7 +116,33 @@ async def set_policy(
     await set_subject(session.suite, request, scope)
     if values and not replace:
         await _keep_other_fields(session, request)
+    if "durability" in values:
+        await _set_durability(session, request, values["durability"], only_plan=plan)
+    elif plan:
+        raise CtlError("--plan needs --durability", Exit.USAGE)
+    else:
+        await write(session, lambda stub: stub.SetPolicy, request)
+
+
+async def _set_durability(
+    session: CommandSession, request: pb.SetPolicyRequest, durability: Durability, *, only_plan: bool
+) -> None:
+    """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
+    is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
+    plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
+    if plan.refusal and (durability.is_strict or plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED):
+        raise CtlError(f"durability {value_text(durability)} is refused: {plan.refusal_reason}", Exit.REFUSED)
+    is_text = session.output is not OutputFormat.JSON
+    if only_plan or is_text:
+        session.show(lambda: durability_lines(durability, plan), plan)
+    if only_plan:
+        return
     await write(session, lambda stub: stub.SetPolicy, request)
+    if is_checked and not plan.refusal:
+        with continues("the policy is stored, and recovery continues to apply it"):
+            await await_durability(session, request.policy)
+        if is_text:
+            session.renderer.print([line(f"the servers are configured for durability {value_text(durability)}")])
 
 
 async def _keep_other_fields(session: CommandSession, request: pb.SetPolicyRequest) -> None:

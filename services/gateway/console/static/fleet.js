@@ -200,8 +200,7 @@ const KINDS = {
   read_only_primary: 'Primary made writable',
   dead_intermediate: 'Replicas moved from a dead source',
   dead_group_member: 'Replicas moved from a dead group member',
-  locked_semi_sync: 'Waiting commits released',
-  too_many_semi_sync_replicas: 'Semi-sync replicas reduced',
+  reconcile: 'Durability settings applied',
   reconnect: 'Replicas reconnected',
   topology_change: 'Topology change',
 };

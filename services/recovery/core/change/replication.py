@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import UTC, datetime
 
 from services.recovery.core import sequences
 from services.recovery.core.change.change_context import ChangeContext
@@ -33,11 +32,9 @@ from services.recovery.core.operations import (
     WaitForReplication,
     dialect_of,
 )
-from services.recovery.core.plan.semi_sync import acknowledges_at_start
-from services.recovery.core.situation import Situation
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import DETACHED
 
 
@@ -46,9 +43,7 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     channel = _attached(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
-    return context.plan(
-        (*_semi_sync_at_start(context, replica, channel), started(replica, channel, context.request.timeout))
-    )
+    return context.plan((*_semi_sync_at_start(context, replica), started(replica, channel, context.request.timeout)))
 
 
 def plan_restart(context: ChangeContext) -> ChangePlan:
@@ -57,7 +52,7 @@ def plan_restart(context: ChangeContext) -> ChangePlan:
     channel = _attached(context, replica)
     operations = stopped(replica, channel).operations + started(replica, channel, context.request.timeout).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
-    return context.plan((*_semi_sync_at_start(context, replica, channel), restart))
+    return context.plan((*_semi_sync_at_start(context, replica), restart))
 
 
 def plan_stop(context: ChangeContext) -> ChangePlan:
@@ -104,15 +99,15 @@ def _attached(context: ChangeContext, replica: Instance) -> ReplicationChannel:
     return channel
 
 
-def _semi_sync_at_start(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> tuple[Step, ...]:
+def _semi_sync_at_start(context: ChangeContext, replica: Instance) -> tuple[Step, ...]:
     """Return the step that sets the semi-synchronous settings of a replica before it is started.
 
     A replica with a priority does not wait for acknowledgements itself. Whether it acknowledges depends on its priority
-    and its rule, or, if the policy enforces or repairs this, on the needs of its source. The IO thread adopts the
-    setting when it starts.
+    and its rule, unless a durability decides. The IO thread adopts the setting when it starts.
     """
-    when = context.snapshot.snapshot_time or datetime.fromtimestamp(0, UTC)
-    acknowledges = acknowledges_at_start(Situation(context.snapshot, channel.source, when, context.policy), replica)
+    wanted = replica.promotion_rule is not PromotionRule.MUST_NOT
+    differs = replica.semi_sync.priority and replica.semi_sync.replica_enabled is (not wanted)
+    acknowledges = wanted if differs and context.policy.durability is None else None
     waits = replica.semi_sync.source_enabled and (acknowledges or (replica.semi_sync.priority or 0) > 0)
     if not waits and acknowledges is None:
         return ()
@@ -206,6 +201,9 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
 def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     """Plan to change the source side of an instance, its replica side, or both."""
     instance = context.instance
+    if context.policy.durability is not None:
+        remedy = f"`primacy policy set {instance.cluster_id} --durability LEVEL --reason …`"
+        raise Refused(ChangeRefusal.UNSUPPORTED, f"the durability of its cluster decides this setting: use {remedy}")
     wanted = {"source": context.request.source_side, "replica": context.request.replica_side}
     has = {"source": instance.semi_sync.source_enabled, "replica": instance.semi_sync.replica_enabled}
     steps = []

@@ -73,7 +73,7 @@ def rehearse(situation: Situation, side_effects: SideEffects) -> DryRun:
     if silence.chosen is not None:
         return DryRun(crash)
     evidence = f"a primary that hangs or is cut off would not be replaced: {silence.refusal_reason}"
-    remedy = "raise the semi-sync timeout to an hour or more, require a fence by a hook, or relax the loss rule"
+    remedy = "set a strict durability, require a fence by a hook, or relax the loss rule"
     return DryRun(crash, not_ready("silent-primary-refused", evidence, remedy, primary))
 
 

@@ -23,8 +23,6 @@ RECOVERABLE: Final[Mapping[str, RecoveryKind]] = {
     "DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA_FAILING_TO_CONNECT": RecoveryKind.DEAD_INTERMEDIATE,
     "ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD": RecoveryKind.DEAD_INTERMEDIATE,
     "DEAD_GROUP_MEMBER_WITH_REPLICAS": RecoveryKind.DEAD_GROUP_MEMBER,
-    "LOCKED_SEMI_SYNC_PRIMARY": RecoveryKind.LOCKED_SEMI_SYNC,
-    "PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS": RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS,
     "READ_ONLY_PRIMARY": RecoveryKind.READ_ONLY_PRIMARY,
 }
 """The recovery for each finding, by the name that analysis uses; other findings have no recovery."""

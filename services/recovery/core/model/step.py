@@ -35,6 +35,7 @@ class StepKind(enum.Enum):
     FREEZE = "freeze"
     CHOOSE = "choose"
     SEMI_SYNC = "semi_sync"
+    CONFIGURE = "configure"
     CATCH_UP = "catch_up"
     DRAIN = "drain"
     PROMOTE = "promote"
@@ -154,8 +155,7 @@ class RecoveryKind(enum.Enum):
     DEAD_INTERMEDIATE = "dead_intermediate"
     DEAD_GROUP_MEMBER = "dead_group_member"
     TOPOLOGY_CHANGE = "topology_change"
-    LOCKED_SEMI_SYNC = "locked_semi_sync"
-    TOO_MANY_SEMI_SYNC_REPLICAS = "too_many_semi_sync_replicas"
+    RECONCILE = "reconcile"
     READ_ONLY_PRIMARY = "read_only_primary"
     RESTARTED_PRIMARY = "restarted_primary"
     REJOIN = "rejoin"
@@ -175,6 +175,7 @@ class RecoveryKind(enum.Enum):
         return self not in (
             RecoveryKind.FORMER_PRIMARY,
             RecoveryKind.READ_ONLY_PRIMARY,
+            RecoveryKind.RECONCILE,
             RecoveryKind.REJOIN,
             RecoveryKind.TOPOLOGY_CHANGE,
         )
@@ -188,11 +189,6 @@ class RecoveryKind(enum.Enum):
             RecoveryKind.FORCED_FAILOVER,
             RecoveryKind.FORCED_TAKEOVER,
         )
-
-    @property
-    def about_semi_sync(self) -> bool:
-        """Whether it only changes which replicas acknowledge, without a promotion."""
-        return self in (RecoveryKind.LOCKED_SEMI_SYNC, RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS)
 
     @property
     def about_replica(self) -> bool:

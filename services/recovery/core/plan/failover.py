@@ -38,9 +38,10 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import applied_all, by_position, has_own_transactions
-from services.recovery.core.safety.loss import expected_loss
+from services.recovery.core.safety.loss import expected_loss, has_every_copy
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
 from services.recovery.core.situation import Situation, dead_between, descendants_below, read_from
+from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -206,7 +207,10 @@ def _veto(situation: Situation, successor: Instance, read_from: InstanceKey, los
         return Refusal.LOSS, wait
     if situation.kind is RecoveryKind.DEAD_CO_PRIMARY:
         return applier_veto(successor, read_from, situation.policy) or loss_veto(loss, situation.policy)
-    return veto(successor, situation.primary, read_from, loss, situation.policy)
+    policy = situation.policy
+    if policy.is_strict and has_every_copy(situation, successor, loss):
+        policy = replace(policy, loss_rule=LossRule.AVAILABILITY_FIRST)
+    return veto(successor, situation.primary, read_from, loss, policy)
 
 
 def refused(situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str) -> Plan:

@@ -20,9 +20,9 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.plan.failover import other_of_pair, plan_co_primary, plan_failover, refused
+from services.recovery.core.plan.reconcile import plan_reconcile
 from services.recovery.core.plan.relocation import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.plan.returned_server import plan_rejoin, plan_writable
-from services.recovery.core.plan.semi_sync import plan_semi_sync
 from services.recovery.core.plan.switchover import plan_forced, plan_switchover
 from services.recovery.core.positions import channel_from
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
@@ -64,8 +64,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary,
     RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
     RecoveryKind.DEAD_GROUP_MEMBER: plan_group_member,
-    RecoveryKind.LOCKED_SEMI_SYNC: plan_semi_sync,
-    RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS: plan_semi_sync,
+    RecoveryKind.RECONCILE: plan_reconcile,
     RecoveryKind.READ_ONLY_PRIMARY: plan_writable,
     RecoveryKind.RESTARTED_PRIMARY: plan_writable,
     RecoveryKind.REJOIN: plan_rejoin,

@@ -21,6 +21,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core import sequences
+from services.recovery.core.durability import before_writes
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
     ExtraTransactions,
@@ -207,7 +208,7 @@ def plan_writable(situation: Situation) -> Plan:
     doubt = why_role_moved(situation)
     if doubt:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, doubt)
-    writable = step_on(primary, StepKind.MAKE_WRITABLE, (SetReadOnly(False),))
+    writable = step_on(primary, StepKind.MAKE_WRITABLE, (*before_writes(situation, primary), SetReadOnly(False)))
     loss = _loss(primary) if restarted else NO_PROMOTION
     return situation.plan(primary.key, [writable], loss)
 

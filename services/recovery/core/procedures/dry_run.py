@@ -76,7 +76,7 @@ def plan(
     steps = numbered(
         replace(step, state=StepState.PLANNED, start_time=None, elapsed=None, hold=None, error="")
         for step in recovery.steps
-        if step.state is not StepState.SKIPPED
+        if step.state is not StepState.SKIPPED or step.remaining_statements
     )
     decision = run.plan or situation.plan(None, (), recovery.loss or Loss(LossState.UNKNOWN))
     first = decision.interim or decision.chosen
@@ -141,7 +141,7 @@ class _Model:
                 return FenceResult(number, done, reading=server)
             case StepKind.PREFLIGHT:
                 return PreflightResult(number, done, reading=server, has_account=True)
-            case StepKind.FREEZE | StepKind.VERIFY | StepKind.MAKE_READ_ONLY:
+            case StepKind.FREEZE | StepKind.VERIFY | StepKind.MAKE_READ_ONLY | StepKind.CONFIGURE:
                 return StepResult(number, done, reading=server)
             case StepKind.BLOCK:
                 return BlockResult(number, done, gtid_set=server.executed_gtid_set)

@@ -55,14 +55,16 @@ from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
 from services.recovery.core.procedures.failover import failover
 from services.recovery.core.procedures.former_primary import fence_former_primary, rejoin
+from services.recovery.core.procedures.reconcile import reconcile
 from services.recovery.core.procedures.relocate import relocate
-from services.recovery.core.procedures.repairs import reconnect, reopen, repair_semi_sync
+from services.recovery.core.procedures.repairs import reconnect, reopen
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.recovery.core.situation import instance_of, is_current
+from services.shared.topology.convert import channel_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -79,12 +81,11 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.REJOIN: rejoin,
     RecoveryKind.READ_ONLY_PRIMARY: reopen,
     RecoveryKind.RESTARTED_PRIMARY: reopen,
-    RecoveryKind.LOCKED_SEMI_SYNC: repair_semi_sync,
-    RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS: repair_semi_sync,
+    RecoveryKind.RECONCILE: reconcile,
     RecoveryKind.RECONNECT: reconnect,
     RecoveryKind.TOPOLOGY_CHANGE: change_topology,
 }
-_CANCELLABLE: Final = (failover, switchover, rejoin, change_topology)
+_CANCELLABLE: Final = (reconcile, failover, switchover, rejoin, change_topology)
 
 HOLDS: Final = {
     StepKind.FENCE: timedelta(seconds=5),
@@ -97,6 +98,7 @@ HOLDS: Final = {
     StepKind.PROMOTE: timedelta(seconds=20),
     StepKind.MAKE_WRITABLE: timedelta(seconds=10),
     StepKind.SEMI_SYNC: timedelta(seconds=20),
+    StepKind.CONFIGURE: timedelta(seconds=30),
     StepKind.ATTACH: timedelta(seconds=30),
     StepKind.INJECT: timedelta(seconds=20),
     StepKind.DETACH: timedelta(seconds=20),
@@ -318,6 +320,8 @@ class RecoveryMachine:
             step.enables_writes or step.discards_relay_log(self.run.server(step.instance))
         ):
             return None
+        if step.kind is StepKind.CONFIGURE:  # It stops an applier only after the whole relay log is applied.
+            return None
         situation, server, recovery = self.run.situation(), self.run.server(step.instance), self.recovery
 
         # Without GTID, a re-point after a promotion applies the relay log to the common position first.
@@ -432,7 +436,9 @@ class RecoveryMachine:
                 others = tuple(
                     other for other in replicas if other.key != step.instance and other.reading.last_check_valid
                 )
-                return AttachCommand(step, recovery, server, replicas=others)
+                state = run.policy.remembered
+                channel = channel_from_proto(state.channel) if state.HasField("channel") else None
+                return AttachCommand(step, recovery, server, replicas=others, remembered=channel)
             case StepKind.VERIFY:
                 return VerifyCommand(
                     step, recovery, server, followers=tuple(map(run.server, batch.followers)), former=batch.former

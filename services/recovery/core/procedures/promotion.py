@@ -8,9 +8,17 @@ from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
+from services.recovery.core.durability import before_writes, desired, enforced
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.operations import EnableEvent, RefuseAllWrites, SetReadOnly, dialect_of, undo_of
+from services.recovery.core.operations import (
+    EnableEvent,
+    RefuseAllWrites,
+    SetReadOnly,
+    SetSemiSync,
+    dialect_of,
+    undo_of,
+)
 from services.recovery.core.plan.steps import (
     end_downtime_steps,
     follow_step,
@@ -79,9 +87,10 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
     promote = with_events(
         promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.policy
     )
-    if run.policy.loss_rule is not LossRule.LOSSLESS:
+    protection = before_writes(run.situation(), successor)
+    if not protection and run.policy.loss_rule is not LossRule.LOSSLESS:
         return promote
-    protection = how_to_protect(run.recovery.semi_sync_source, successor, _acknowledging_count(run))
+    protection = protection or how_to_protect(run.recovery.semi_sync_source, successor, _acknowledging_count(run))
     undo = undo_of(protection, successor)
     return step_on(
         successor,
@@ -90,6 +99,24 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
         undo=(*promote.undo, *undo),
         source=promote.source,
     )
+
+
+def as_replica(run: Run, step: Step) -> Step:
+    """Return a re-point or an attachment that first gives its server the settings of a replica of the new primary."""
+    assert step.instance is not None
+    situation, primary = run.situation(), run.successor
+    if step.kind is not StepKind.ATTACH and enforced(situation) is None:
+        return step
+    settings = desired(situation, primary, run.server(step.instance), direct=step.source in (None, primary.key))
+    others = (operation for operation in step.operations if not isinstance(operation, SetSemiSync))
+    return replace(step, operations=(settings, *others)) if settings else step
+
+
+def require_acknowledgers(run: Run) -> None:
+    """Abort if no commit could complete on the chosen replica under strict durability."""
+    if before_writes(run.situation(), run.successor) and not _acknowledging_count(run):
+        problem = f"no replica would acknowledge the commits of {run.successor.key}, and durability is strict"
+        raise Abort(problem, PlanRefusal.VETO)
 
 
 def with_rollback(run: Run, attempt: Procedure[StepResult]) -> Procedure[StepResult | None]:
@@ -211,18 +238,15 @@ def _followers(run: Run) -> list[InstanceKey]:
 
 
 def _repoint(run: Run, replicas: Sequence[InstanceKey]) -> Procedure[None]:
-    recovery, successor = run.recovery, run.successor
-    yield from _settle(
-        run,
-        [
-            follow_step(run.server(key), successor, by_position=recovery.promotion_position is not None)
-            if key == recovery.failed
-            else repoint_step(
-                run.server(key), recovery.source_before(key), recovery.source_after(key) or successor.key, successor.key
-            )
-            for key in replicas
-        ],
-    )
+    yield from _settle(run, [_repoint_step(run, key) for key in replicas])
+
+
+def _repoint_step(run: Run, key: InstanceKey) -> Step:
+    recovery, successor, server = run.recovery, run.successor, run.server(key)
+    if key == recovery.failed:
+        return as_replica(run, follow_step(server, successor, by_position=recovery.promotion_position is not None))
+    source = recovery.source_after(key) or successor.key
+    return as_replica(run, repoint_step(server, recovery.source_before(key), source, successor.key))
 
 
 def _settle(run: Run, steps: Sequence[Step]) -> Procedure[None]:
@@ -274,14 +298,18 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
     # An old primary that is not started gets what its re-point would have done.
     if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
         if swapped := sequences.swap_semi_sync(old_primary, successor):
-            yield step_on(old_primary, StepKind.SEMI_SYNC, swapped)
+            yield as_replica(run, step_on(old_primary, StepKind.SEMI_SYNC, swapped))
         unstarted = unstarted_step(old_primary, successor, by_position=recovery.promotion_position is not None)
         if unstarted is not None and old_primary.key not in recovery.lost_replicas:
             yield unstarted
 
     # The new primary waits for acknowledgements as the old one did, unless its commits would hang.
     waits, acknowledging = recovery.semi_sync_source, _acknowledging_count(run)
-    if protection := how_to_protect(waits, promote.apply(successor), acknowledging):
+    if durability := enforced(run.situation()):
+        settings = desired(run.situation(), successor, successor)
+        if settings and settings.source and acknowledging and not durability.is_strict:
+            yield step_on(successor, StepKind.SEMI_SYNC, (settings,))
+    elif protection := how_to_protect(waits, promote.apply(successor), acknowledging):
         yield step_on(successor, StepKind.SEMI_SYNC, protection)
     elif waits is not None:
         outcome = f"it waits for no replica: {why_unprotected(waits, successor, acknowledging)}"
@@ -299,11 +327,4 @@ def _acknowledging_count(run: Run) -> int:
     """Return how many direct replicas of the new primary acknowledge once they are re-pointed."""
     successor = run.successor
     replicas = (run.server(key) for key in _followers(run) if run.recovery.source_after(key) == successor.key)
-    return sum(
-        bool(
-            (
-                follow_step(replica, successor).apply(replica) if replica.key == run.recovery.failed else replica
-            ).semi_sync.replica_enabled
-        )
-        for replica in replicas
-    )
+    return sum(bool(_repoint_step(run, replica.key).apply(replica).semi_sync.replica_enabled) for replica in replicas)

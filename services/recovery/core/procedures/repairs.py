@@ -1,4 +1,4 @@
-"""Procedures that keep the primary: reopen it, change which replicas acknowledge, reconnect replicas. Pure."""
+"""Procedures that keep the primary: reopen it, reconnect replicas. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from services.recovery.core.commands import GuardResult
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
 from services.recovery.core.plan.planning import decide
-from services.recovery.core.plan.steps import preflight_steps
-from services.recovery.core.procedures.promotion import stop_other_writers
+from services.recovery.core.procedures.promotion import as_replica, stop_other_writers
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 
 
@@ -19,19 +18,6 @@ def reopen(run: Run) -> Procedure[None]:
     steps = _remaining_steps(run, StepKind.MAKE_WRITABLE)
     yield from stop_other_writers(run)
     yield from in_order(run, steps)
-
-
-def repair_semi_sync(run: Run) -> Procedure[None]:
-    """Change which replicas acknowledge."""
-    primary, plan = run.old_primary, decide(run.situation())
-    if plan.refusal is PlanRefusal.NOT_ENABLED:
-        run.decide(plan)
-    # Discovery's readings are seconds old. If a replica were disabled as surplus after another one has stopped
-    # acknowledging, commits would hang.
-    of_primary, *_ = yield Together(preflight_steps(primary, run.snapshot.direct_replicas(primary.key)))
-    if not of_primary.done:
-        raise Abort(f"the acknowledging replicas of {primary.key} could not be read: {of_primary.error}")
-    yield from in_order(run, _remaining_steps(run, StepKind.SEMI_SYNC))
 
 
 def reconnect(run: Run) -> Procedure[None]:
@@ -62,12 +48,12 @@ def in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:
         Abort: A step failed; it lists its own statements and those of later steps as remaining.
     """
     primary = run.recovery.successor
-    changed = (
-        step.instance for step in (*run.recovery.steps, *steps) if step.kind in (StepKind.SEMI_SYNC, StepKind.ATTACH)
-    )
+    changed = (step.instance for step in (*run.recovery.steps, *steps) if step.kind is StepKind.ATTACH)
     followers = sorted({key for key in changed if key is not None and key != primary})
     for place, step in enumerate((*steps, Step(0, StepKind.VERIFY, primary))):
-        result = yield from execute(step, followers=followers)
+        result = yield from execute(
+            as_replica(run, step) if step.kind is StepKind.ATTACH else step, followers=followers
+        )
         if not result.done:
             failed = run.recovery.last_step(step.kind, step.instance)
             assert failed is not None

@@ -20,6 +20,7 @@ from services.recovery.core.procedures.promotion import (
     choose,
     complete_promotion,
     promotion_step,
+    require_acknowledgers,
     require_single_writer,
     stop_other_writers,
     with_rollback,
@@ -100,6 +101,7 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
             " password file, or ask for a switchover that does not start replication there"
         )
     choose(run, plan)
+    require_acknowledgers(run)
 
 
 def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:

@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Final
 
 from services.recovery.core.commands import FenceResult
+from services.recovery.core.durability import is_disturbed
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -29,12 +30,12 @@ from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
-_NO_FALLBACK: Final = timedelta(hours=1)
-"""A semi-sync timeout of this length expresses that the primary must never fall back; the claim names its end."""
 _LONGEST: Final = timedelta(days=365)
 """Some servers accept timeouts beyond any calendar."""
 
@@ -53,10 +54,12 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
 
     acknowledged, evidence = _acknowledged(situation, holdings)
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
-    seen = (executed(situation.primary), *(holding.replicated for holding in holdings.values()), *elsewhere)
+    is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
+    last = None if is_bounded and _shows_waiting_commits(situation) else executed(situation.primary)
+    seen = (last, *(holding.replicated for holding in holdings.values()), *elsewhere)
     lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
 
-    doubt = _why_unproven(situation, successor) if acknowledged.state is AcknowledgedState.BOUNDED else evidence
+    doubt = _why_unproven(situation, successor) if is_bounded else evidence
     if doubt:
         return Loss(LossState.UNKNOWN, str(lost), doubt, acknowledged=acknowledged)
     if lost:
@@ -84,10 +87,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     if last is None or primary.flavor is None or seen_time is None or timeout is None:
         return unknown, "the executed GTID set of the failed primary was never read"
 
-    # Only direct replicas can have sent acknowledgements.
-    enabled = [replica for replica in situation.direct_replicas if replica.semi_sync.replica_enabled]
-    read = [replica for replica in enabled if _accounted(replica, holdings[replica.key], primary, now)]
-    needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, len(enabled)) - len(read)
+    possible, read = _acknowledgers(situation, holdings)
+    needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, len(possible)) - len(read)
     if absent >= needed:
         return unknown, (
             f"the primary waited for {needed} replicas, and {absent} that may have acknowledged its commits "
@@ -100,8 +101,73 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         *(["no normal shutdown acknowledges its waiting commits"] if primary.flavor is Flavor.MYSQL else []),
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
-    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(union(last, received)), until, now, has_ended)
+    most = received if _shows_waiting_commits(situation) else union(last, received)
+    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, now, has_ended)
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
+
+
+def _acknowledgers(
+    situation: Situation, holdings: Mapping[InstanceKey, Held]
+) -> tuple[set[InstanceKey], list[Instance]]:
+    """Return the n servers that may have acknowledged commits, and those whose acknowledgements were all read.
+
+    With wait count k, any n - k + 1 of them have every acknowledged commit, and the rest cannot complete another.
+    """
+    primary, policy, replicas = situation.primary, situation.policy, situation.direct_replicas
+    intact = [replica for replica in replicas if _accounted(replica, holdings[replica.key], primary, situation.now)]
+    if not policy.is_strict:
+        possible = {replica.key for replica in replicas if replica.semi_sync.replica_enabled}
+        # A replica that had stopped receiving acknowledged nothing: another client may have taken its place.
+        intact = [replica for replica in intact if replica.semi_sync.replica_status is not False]
+    else:
+        moved = {member.key for member in situation.cluster if member.reading.last_check_valid}
+        moved -= {replica.key for replica in replicas}
+        possible = {
+            replica.key for replica in replicas if may_acknowledge(replica) and not _is_retired(situation, replica)
+        }
+        possible |= policy.acknowledgers - moved - {primary.key}
+    return possible, [replica for replica in intact if replica.key in possible]
+
+
+def _is_retired(situation: Situation, replica: Instance) -> bool:
+    """Return whether a replica has been absent since before the list of acknowledging servers was confirmed.
+
+    One in the site of a silent primary does not qualify if that site may be cut off: it could start there unnoticed.
+    """
+    state, seen_time, site = situation.policy.remembered, replica.reading.last_seen_time, situation.primary.data_center
+    reached_sites = {member.data_center for member in situation.cluster if member.reading.last_check_valid}
+    if not situation.primary_has_ended and replica.data_center == site and site not in reached_sites:
+        return False
+    return (
+        state.strict
+        and not replica.reading.last_check_valid
+        and (seen_time or situation.now) < state.read_time.ToDatetime(UTC)
+    )
+
+
+def _shows_waiting_commits(situation: Situation) -> bool:
+    """Return whether all that only the last reading of an unfenced primary shows was still waiting for a replica.
+
+    The position of MariaDB includes such commits. The replicas had everything when strict durability was confirmed,
+    and unless a server has restarted, they have everything that was acknowledged since.
+    """
+    primary, state = situation.primary, situation.policy.remembered
+    is_confirmed = situation.policy.is_strict and state.strict and key_from_proto(state.primary) == primary.key
+    if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed:
+        return False
+    return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas))
+
+
+def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:
+    """Return whether the primary and all servers that may have acknowledged were read, and have nothing more.
+
+    After a power cut, servers that do not flush each commit prove nothing, but a refusal would save nothing either.
+    """
+    holders = {*situation.policy.acknowledgers, *situation.maybe_promoted}
+    holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
+    all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
+    is_compared = loss.acknowledged.state is AcknowledgedState.BOUNDED and not has_filters(successor)
+    return situation.fenced is not None and all_read and is_compared and not loss.gtid_set
 
 
 def _why_unproven(situation: Situation, successor: Instance) -> str:
@@ -118,7 +184,7 @@ def _why_unproven(situation: Situation, successor: Instance) -> str:
         )
         if may_have_crashed or abandoned(situation, primary):
             return f"{primary.key} may have lost its last transactions in a crash, and some may be on no replica"
-    elif not situation.primary_has_ended and timeout < _NO_FALLBACK:
+    elif not situation.primary_has_ended and timeout < NO_FALLBACK:
         return (
             f"{primary.key} may still be running, and acknowledges commits without a replica"
             f" after its semi-sync timeout of {timeout.total_seconds():g} s"
@@ -132,12 +198,7 @@ def flushes_each_commit(server: Instance) -> bool:
 
 
 def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
-    """Return whether everything a replica acknowledged since the last good probe of the primary was read.
-
-    A replica that had stopped receiving acknowledged nothing: another client may have taken its place at the primary.
-    """
-    if replica.semi_sync.replica_status is False:
-        return False
+    """Return whether everything a replica acknowledged since the last good probe of the primary was read."""
     if not replica.reading.last_check_valid or holding.replicated is None or replica.uptime is None:
         return False
     assert failed.reading.last_seen_time is not None

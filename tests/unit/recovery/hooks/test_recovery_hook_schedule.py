@@ -33,8 +33,6 @@ KINDS = [
     (RecoveryKind.DEAD_INTERMEDIATE, ("pre_failover",), MOVED),
     (RecoveryKind.DEAD_GROUP_MEMBER, ("pre_failover",), MOVED),
     (RecoveryKind.READ_ONLY_PRIMARY, ("pre_failover",), ("post_failover",)),
-    (RecoveryKind.LOCKED_SEMI_SYNC, (), ("post_failover",)),
-    (RecoveryKind.TOO_MANY_SEMI_SYNC_REPLICAS, (), ("post_failover",)),
 ]
 
 

@@ -1,0 +1,79 @@
+"""`primacy policy set --durability`: the plan with its price, and the wait until it is in force."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
+
+from services.ctl.client import HEALTH, RECOVERY, REGISTRY
+from services.ctl.failure import CtlError, Exit
+from services.ctl.session import CommandSession
+from services.ctl.text import Line, dim, endpoint_text, line, strong
+from services.shared.registry.policy import Durability, value_text, values_of
+
+_STRICT: Final = "without one, no commit completes; a failover that could lose an acknowledged write is refused"
+_PRICES: Final = {
+    Durability.ASYNC: "a failover may lose acknowledged writes; commits that wait now are acknowledged",
+    Durability.SEMI_SYNC: "each commit takes a round trip to a replica; after a timeout, writes are unprotected",
+    Durability.STRICT: f"each commit takes a round trip to a replica; {_STRICT}",
+    Durability.STRICT_CROSS_SITE: f"each commit takes a round trip to a replica in another data centre; {_STRICT}",
+}
+_LONGEST_S: Final = 60.0
+_POLL_S: Final = 0.5
+
+
+async def plan_durability(session: CommandSession, policy: registry_pb2.Policy) -> recovery_pb2.Plan:
+    """Return the steps that the durability of a cluster's policy needs now."""
+    lookup = consensus_pb2.GetPrimaryRequest(cluster=policy.cluster_id)
+    primary = (await session.suite.first(REGISTRY.call(lambda stub: stub.GetPrimary, lookup))).primary
+    request = recovery_pb2.PlanRequest(
+        failed=primary.endpoint, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=policy.durability
+    )
+    return (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
+
+
+def durability_lines(durability: Durability, plan: recovery_pb2.Plan) -> list[Line]:
+    """Return the statements for each server, and the price."""
+    lines = [line(f"no server is changed now: {plan.refusal_reason}")] if plan.refusal else []
+    for step in plan.steps:
+        if statements := step.statements or step.remaining_statements:
+            lines.append(line(strong(endpoint_text(step.instance)), f": {step.purpose or step.outcome}"))
+            lines += [line(dim(f"    {statement}")) for statement in statements]
+    return [*lines, line(strong(f"price of {value_text(durability)}"), f": {_PRICES[durability]}")]
+
+
+async def await_durability(session: CommandSession, policy: registry_pb2.Policy) -> None:
+    """Return when the servers have their settings, and a strict durability is confirmed; or raise `CtlError`."""
+    deadline_s = time.monotonic() + _LONGEST_S
+    while problem := await _why_pending(session, policy):
+        if time.monotonic() > deadline_s:
+            raise CtlError(
+                f"the policy is stored, but not in force yet: {problem}. The mode, a downtime, maintenance or the"
+                " off switch may hold it back; `primacy recoveries` shows the attempts",
+                Exit.REFUSED,
+            )
+        await asyncio.sleep(_POLL_S)
+
+
+async def _why_pending(session: CommandSession, policy: registry_pb2.Policy) -> str:
+    listing = recovery_pb2.ListRecoveriesRequest(cluster=policy.cluster_id, page_size=1)
+    for recovery in (await session.suite.first(RECOVERY.call(lambda stub: stub.ListRecoveries, listing))).recoveries:
+        if recovery.state == recovery_pb2.Recovery.STATE_RUNNING:
+            return f"recovery {recovery.recovery_id} is running"
+    plan, durability = await plan_durability(session, policy), values_of(policy)["durability"]
+    for step in plan.steps:
+        if step.statements:
+            return f"{endpoint_text(step.instance)} still needs {step.statements[0]}"
+    if plan.refusal or not durability.is_strict:
+        return plan.refusal_reason
+    request = health_pb2.GetHealthRequest(cluster=policy.cluster_id)
+    health = await session.suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+    conditions = (condition for cluster in health.clusters for condition in cluster.conditions)
+    durable = next((condition for condition in conditions if condition.type == Condition.TYPE_DURABLE), Condition())
+    is_confirmed = durable.status == Condition.STATUS_TRUE and value_text(durability) in durable.evidence.split()
+    return "" if is_confirmed else durable.evidence or "the condition Durable is unknown"

@@ -1,0 +1,191 @@
+"""The desired semi-synchronous settings of each server, and what the registry remembers of a cluster. Pure.
+
+`desired` is the one source for promotions, reopenings, rejoins and the reconciliation. See `docs/durability.md`.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from primacy.consensus.v1.registry_pb2 import DurabilityState
+
+from services.recovery.core.operations import Operations, SetSemiSync
+from services.recovery.core.positions import by_position, executed, received, without
+from services.recovery.core.situation import Situation
+from services.shared.registry.durability import (
+    AFTER_SYNC,
+    NO_FALLBACK,
+    may_acknowledge,
+    should_acknowledge,
+    why_not_in_force,
+)
+from services.shared.registry.policy import Durability
+from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.convert import channel_to_proto, key_from_proto, key_to_proto
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+FOREVER: Final = timedelta(days=3650)
+_STOCK_TIMEOUT: Final = timedelta(seconds=10)
+
+
+def enforced(situation: Situation) -> Durability | None:
+    """Return the durability that primacy keeps in a cluster; None: none is set, or it does not apply there."""
+    return None if why_unsupported(situation) else situation.policy.durability
+
+
+def why_unsupported(situation: Situation) -> str:
+    """Return why no durability applies to a cluster; a policy of the fleet must not stop its writes."""
+    primary, policy = situation.primary, situation.policy
+    if primary.group is not None:
+        return f"{primary.key} belongs to a Galera cluster or a replication group, which confirms commits itself"
+    if policy.remembered.strict:  # During a switchover, two servers look like co-primaries.
+        return ""
+    if primary.co_primary:
+        return f"{primary.key} is a co-primary: make the other one an ordinary replica"
+    if policy.is_strict and len(situation.cluster) == 1:
+        return f"{primary.key} has no replica: add one"
+    return ""
+
+
+def why_unattainable(situation: Situation) -> str:
+    """Return why the durability of the policy cannot be established now without stopping writes; empty if it can."""
+    primary, durability = situation.primary, situation.policy.durability
+    if durability is None:
+        return ""
+    if (unsupported := why_unsupported(situation)) or not durability.is_strict:
+        return unsupported
+    if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
+        return f"the data centre of {primary.key} is unknown: set PRIMACY_DISCOVERY_DATA_CENTER_QUERY"
+    running = [server for server in situation.direct_replicas if server.reading.last_check_valid and server.replicating]
+    for replica in running:
+        if by_position(replica, primary.key):
+            return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
+    if not any(should_acknowledge(durability, primary, replica) for replica in running):
+        where = f" outside {primary.data_center}" if durability is Durability.STRICT_CROSS_SITE else ""
+        return f"{primary.key} has no running replica{where} that can acknowledge, so no commit would complete"
+    return ""
+
+
+def desired(situation: Situation, primary: Instance, server: Instance, *, direct: bool = True) -> SetSemiSync | None:
+    """Return the settings that a server should have under a primary; None: they are left as they are.
+
+    Args:
+        direct: It replicates directly from that primary, or is about to.
+    """
+    durability = enforced(situation)
+    if durability is None:
+        return None if why_unsupported(situation) else _as_remembered(situation, primary, server, direct=direct)
+    if server.key != primary.key:  # With the source side, its applier would wait for replicas of its own.
+        return SetSemiSync(source=False, replica=direct and should_acknowledge(durability, primary, server))
+    if durability is Durability.ASYNC:
+        return SetSemiSync(source=False)
+
+    before = situation.primary.semi_sync
+    others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
+    available = sum(should_acknowledge(durability, primary, replica) for replica in others)
+    timeout = before.timeout if before.timeout and before.timeout < NO_FALLBACK else _STOCK_TIMEOUT
+    return SetSemiSync(
+        source=True,
+        replica_count=max(1, min(before.wait_for_replica_count or 1, available)),
+        timeout=FOREVER if durability.is_strict else timeout,
+        wait_point=AFTER_SYNC,
+        waits_without_replicas=durability.is_strict or None,
+    )
+
+
+def _as_remembered(situation: Situation, primary: Instance, server: Instance, *, direct: bool) -> SetSemiSync | None:
+    state = situation.policy.remembered
+    if not state.wait_count:
+        return None
+    if server.key == primary.key:
+        return SetSemiSync(True, None, state.wait_count, state.timeout.ToTimedelta(), state.wait_point or None)
+    took_part = server.key in {*situation.policy.acknowledgers, key_from_proto(state.primary)}
+    if not direct or not took_part or server.semi_sync.replica_enabled is None:
+        return None
+    return SetSemiSync(source=None if situation.snapshot.direct_replicas(server.key) else False, replica=True)
+
+
+def before_writes(situation: Situation, primary: Instance) -> Operations:
+    """Return what must precede the first write on a primary: under strict durability, the wait for replicas."""
+    durability, settings = enforced(situation), desired(situation, primary, primary)
+    return (settings,) if durability and durability.is_strict and settings else ()
+
+
+def acknowledges(replica: Instance) -> bool:
+    """Return whether a replica is known to acknowledge now."""
+    receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
+    return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled)
+
+
+def is_disturbed(situation: Situation, server: Instance) -> bool:
+    """Return whether a server has restarted, or a recovery has changed its role, since the remembered state."""
+    seen_time, since = server.reading.last_seen_time, situation.policy.remembered.read_time.ToDatetime(UTC)
+    has_restarted = seen_time is not None and server.uptime is not None and seen_time - server.uptime > since
+    return has_restarted or server.key in situation.policy.reassigned
+
+
+def state_to_remember(situation: Situation, read_time: datetime, journal_index: int) -> DurabilityState | None:
+    """Return the state for the registry: the stored one if that is still right; None: it cannot be confirmed now.
+
+    Args:
+        situation: Without an open recovery, and with a primary that was read before its replicas.
+    """
+    primary, policy, durability = situation.primary, situation.policy, enforced(situation)
+    state, waits = DurabilityState(), primary.semi_sync
+    state.CopyFrom(policy.remembered)
+    replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
+    listed = {key for key, replica in replicas.items() if may_acknowledge(replica)}
+    if durability is None:
+        if state.wait_count and not waits.source_enabled and is_disturbed(situation, primary):
+            return None  # Its wait is restored when it has enough replicas.
+        earlier = {*policy.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
+        listed |= (earlier - replicas.keys()) & {member.key for member in situation.cluster}
+    elif durability.is_strict:
+        if why_not_in_force(durability, primary, situation.cluster) or not _is_replicated(situation):
+            return None
+        listed |= absent_acknowledgers(situation)
+
+    if durability is not None or waits.acknowledgement_count:
+        count = (waits.wait_for_replica_count or 1) if waits.source_enabled else 0
+        state.wait_count = count if durability else max(count, state.wait_count)
+        state.timeout.FromTimedelta(min(waits.timeout or _STOCK_TIMEOUT, FOREVER))
+        state.wait_point = waits.wait_point
+    state.cluster_id, state.strict = situation.cluster_id, bool(durability and durability.is_strict)
+    state.primary.host, state.primary.port = primary.key.host, primary.key.port
+    del state.acknowledgers[:]
+    state.acknowledgers.extend(filter(None, map(key_to_proto, sorted(listed - {primary.key}, key=str))))
+    channels = (channel for replica in replicas.values() for channel in replica.channels)
+    if like := next((channel for channel in channels if channel.source == primary.key and channel.replicating), None):
+        kept = ReplicationChannel(
+            primary.key, heartbeat_period=like.heartbeat_period, tls=like.tls, settings=like.settings
+        )
+        state.channel.CopyFrom(channel_to_proto(kept))
+
+    has_changed = state != policy.remembered or policy.acknowledgers - {primary.key} != listed - {primary.key}
+    if has_changed or any(is_disturbed(situation, server) for server in (primary, *replicas.values())):
+        state.read_time.FromDatetime(read_time)
+        state.journal_index = journal_index
+    return state
+
+
+def _is_replicated(situation: Situation) -> bool:
+    """Return whether enough acknowledging replicas have every transaction that the primary had when it was read."""
+    primary, has = situation.primary, executed(situation.primary)
+    replicas = filter(acknowledges, situation.direct_replicas)
+    complete = sum(has is not None and not without(has, received(replica, primary.key)) for replica in replicas)
+    return complete >= (primary.semi_sync.wait_for_replica_count or 1)
+
+
+def absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
+    """Return the listed servers that cannot be read, except those that have evidently stopped acknowledging.
+
+    The evidence is that reachable replicas account for all semi-synchronous connections of the primary.
+    """
+    primary, policy = situation.primary, situation.policy
+    absent = policy.acknowledgers - {member.key for member in situation.cluster if member.reading.last_check_valid}
+    if primary.semi_sync.clients != sum(map(acknowledges, situation.direct_replicas)):
+        return set(absent)
+    seen_times = {replica.key: replica.reading.last_seen_time for replica in situation.direct_replicas}
+    return {key for key in absent if (seen := seen_times.get(key)) and situation.now - seen < policy.failure_timeout}

@@ -1,0 +1,52 @@
+"""Changes the settings on which durability depends. Runs in a thread, under the lease."""
+
+from __future__ import annotations
+
+from services.recovery.core.commands import StepResult
+from services.recovery.core.operations import (
+    InstallSemiSync,
+    Operation,
+    ReleaseCommits,
+    SetChannelTimers,
+    StartReplica,
+    StopReplica,
+)
+from services.recovery.core.positions import applied_all
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.execute.queries import read_configuration
+from services.recovery.execute.replicas import await_replicating
+from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
+from services.shared.mysql.errors import ServerTimeout
+from services.shared.topology.channel import ThreadState
+
+
+def configure(work: AnyWork) -> StepResult:
+    """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
+    step = work.command.step
+    for index, operation in enumerate(step.operations):
+        if risk := _risk_to_relay_log(work, operation):
+            raise StepFailed(risk, step.operations[index:])
+        try:
+            work.send_all((operation,), step.operations[index + 1 :])
+        except StepFailed as failed:
+            if isinstance(operation, InstallSemiSync):
+                failed.error += "; grant recovery's account INSERT ON mysql.plugin, or install the plugins by hand"
+            raise
+        except ServerTimeout as silent:
+            if isinstance(operation, ReleaseCommits):  # A repetition would only add a waiting commit.
+                raise StepFailed(f"commits still wait: {describe(silent)}") from None
+            raise
+    if step.operations_of(StartReplica):
+        await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
+    return work.done(step.purpose, read_configuration(work.session, work.read()))
+
+
+def _risk_to_relay_log(work: AnyWork, operation: Operation) -> str:
+    """Return why an operation could delete received transactions; they may be the only acknowledged copy."""
+    if not isinstance(operation, StopReplica | StartReplica | SetChannelTimers):
+        return ""
+    state, source = work.read(), work.instance.sources[0]
+    applies = all(channel.sql_state is ThreadState.ON for channel in state.channels)
+    if operation == StopReplica() or (isinstance(operation, SetChannelTimers) and not applies):
+        return "" if applied_all(when_applied(work, source), source) else "it has not applied its relay log"
+    return why_not_reconnect(state, source)

@@ -1,0 +1,172 @@
+"""Keeps clusters at their durability: starts reconciliations, and writes what is in force to the registry.
+
+Discovery's readings only say when to check. A check reads the servers itself, and occupies its cluster only if there is
+something to change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NoReturn
+
+from primacy.consensus.v1.registry_pb2 import DurabilityState
+
+from services.recovery.core.durability import absent_acknowledgers, is_disturbed, state_to_remember
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.plan.reconcile import plan_reconcile
+from services.recovery.core.situation import Situation
+from services.recovery.node.current_readings import with_configuration
+from services.recovery.node.node import RecoveryNode
+from services.recovery.ports import JournalRefused, JournalUnavailable
+from services.recovery.use_cases.new_recoveries import reconciliation
+from services.recovery.use_cases.recoveries import Recoveries
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.value import altered
+
+log = logging.getLogger(__name__)
+
+_TICK_S: Final = 0.25
+_AT_ONCE: Final = 4
+_COMPARED_PER_TICK: Final = 50
+"""A new leader must not compare thousands of clusters in one iteration of the loop that also renews its lease."""
+_ROUTINE_S: Final = 60.0
+"""Interval between checks of an enforced durability: discovery does not read persisted variables."""
+_LONGEST_PAUSE_S: Final = 600.0
+
+
+@dataclass
+class _Schedule:
+    """When a cluster is checked next, and the back-off of a difference that does not go away."""
+
+    version: object = None
+    facts: object = None
+    due_s: float = math.inf
+    pause_s: float = _TICK_S
+    attempted: object = None
+    retry_s: float = 0.0
+    retry_pause_s: float = 0.0
+
+
+class DurabilityKeeper:
+    """Checks clusters while this node may act; `remember` writes a state to the registry."""
+
+    def __init__(
+        self, node: RecoveryNode, recoveries: Recoveries, remember: Callable[[DurabilityState], Awaitable[None]]
+    ) -> None:
+        self._node = node
+        self._state = node.state
+        self._recoveries = recoveries
+        self._remember = remember
+        self._schedules: defaultdict[str, _Schedule] = defaultdict(_Schedule)
+        self._checking: set[str] = set()
+
+    async def run(self) -> NoReturn:
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                await asyncio.sleep(_TICK_S)
+                if self._state.ready and self._node.may_act:
+                    self._note_changes()
+                    for cluster_id in self._due():
+                        self._checking.add(cluster_id)
+                        tasks.create_task(self._check_and_schedule(cluster_id))
+        raise AssertionError("the loop ends by being cancelled only")
+
+    def _note_changes(self) -> None:
+        state = self._state
+        changed = [key for key in state.primaries if self._schedules[key].version != state.version_of(key)]
+        for cluster_id in changed[:_COMPARED_PER_TICK]:
+            schedule, facts = self._schedules[cluster_id], self._facts(state.primaries[cluster_id])
+            if facts is not None and facts != schedule.facts:
+                schedule.due_s, schedule.pause_s = min(schedule.due_s, time.monotonic()), _TICK_S
+            schedule.version, schedule.facts = state.version_of(cluster_id), facts
+
+    def _facts(self, primary: PublishedPrimary) -> object:
+        """Return what a check depends on; None: the cluster has nothing to enforce or to remember."""
+        situation = self._node.situation(primary.endpoint, automatic=True)
+        policy, waits = situation.policy, situation.primary.semi_sync.source_enabled
+        # The promotion of an only replica deletes the only copy of the channel's settings.
+        if not (policy.durability or policy.remembered.wait_count or waits or len(situation.direct_replicas) == 1):
+            return None
+        members = [
+            (
+                (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
+                (server.data_center, server.downtime, server.maintenance, is_disturbed(situation, server)),
+                altered(server.semi_sync, read_time=None, unacknowledged_count=None),
+            )
+            for server in situation.cluster
+        ]
+        return policy.durability, policy.mode, self._journal_index(primary), members
+
+    def _due(self) -> list[str]:
+        """Return the clusters to check now, first those with an enforced durability."""
+        now_s, busy = time.monotonic(), {*self._checking, *self._recoveries.clusters}
+        due = [key for key, schedule in self._schedules.items() if schedule.due_s <= now_s and key not in busy]
+        if not due or self._state.is_failing_over(utc_now()):
+            due = [key for key in due if self._node.policies.policy(key).durability]
+        due.sort(key=lambda key: (not self._node.policies.policy(key).durability, self._schedules[key].due_s))
+        return due[: _AT_ONCE - len(self._checking)]
+
+    def _journal_index(self, primary: PublishedPrimary) -> int:
+        records = self._state.records_about(primary.cluster_id, primary.endpoint)
+        return max((record.log_index for record in records), default=0)
+
+    async def _check_and_schedule(self, cluster_id: str) -> None:
+        schedule, is_settled = self._schedules[cluster_id], False
+        schedule.due_s = math.inf
+        try:
+            is_settled = await self._check(self._state.primaries[cluster_id], schedule)
+        except (JournalRefused, JournalUnavailable) as error:
+            log.info("recovery.durability_not_stored", extra={"cluster": cluster_id, "problem": str(error)})
+        except Exception:  # What one server reports must not end the checks of other clusters.
+            log.exception("recovery.durability_not_checked", extra={"cluster": cluster_id})
+        self._checking.discard(cluster_id)
+        schedule.pause_s = _ROUTINE_S if is_settled else min(1.5 * schedule.pause_s, _ROUTINE_S)
+        if not is_settled or self._node.policies.policy(cluster_id).durability:
+            schedule.due_s = min(schedule.due_s, time.monotonic() + schedule.pause_s)
+
+    async def _check(self, primary: PublishedPrimary, schedule: _Schedule) -> bool:
+        """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
+        known, index = self._node.situation(primary.endpoint, automatic=True), self._journal_index(primary)
+        if known.primary.reading.has_failed or self._state.open_record(primary.cluster_id):
+            return False
+        situation = await with_configuration(known, self._node.executor)
+        is_current = index == self._journal_index(primary) and situation.primary.server_uuid == primary.server_uuid
+        if not is_current or not situation.primary.leads or not self._node.may_act:
+            return False
+
+        steps = plan_reconcile(situation).steps
+        if steps and self._may_change(situation) and self._start(primary, schedule, steps):
+            return False
+        if steps and situation.policy.durability is None:
+            return False  # The difference must not be remembered as intended.
+        state = state_to_remember(situation, known.now, index)
+        if state is not None and state != situation.policy.remembered:
+            await self._remember(state)
+        if not steps:
+            schedule.attempted = None
+        return not steps and state is not None and not (state.strict and absent_acknowledgers(situation))
+
+    def _may_change(self, situation: Situation) -> bool:
+        primary = situation.primary
+        is_held = self._state.registry.recoveries_off or primary.downtime or primary.maintenance
+        return not is_held and self._node.policies.allows_changes(situation.cluster_id, primary.key)
+
+    def _start(self, primary: PublishedPrimary, schedule: _Schedule, steps: object) -> bool:
+        """Start a reconciliation, unless the same steps were tried too recently; return whether it was started."""
+        now_s, attempt = time.monotonic(), (steps, self._state.registry.policy_revision)
+        is_repeated = attempt == schedule.attempted
+        if is_repeated and now_s < schedule.retry_s:
+            return False
+        work = partial(self._recoveries.run, reconciliation(self._node, primary))
+        if not self._recoveries.start(primary.cluster_id, work):
+            return False
+        schedule.retry_pause_s = min(2 * schedule.retry_pause_s, _LONGEST_PAUSE_S) if is_repeated else 2.0
+        schedule.attempted, schedule.retry_s = attempt, now_s + schedule.retry_pause_s
+        return True

@@ -1,0 +1,62 @@
+"""What a durability requires of servers, and whether it is in force; see `docs/durability.md`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import Final
+
+from services.shared.registry.policy import Durability, value_text
+from services.shared.topology.instance import Instance
+
+NO_FALLBACK: Final = timedelta(hours=1)
+"""A semi-sync timeout of at least this length expresses that the primary must never fall back."""
+AFTER_SYNC: Final = "AFTER_SYNC"
+"""The wait point at which other sessions cannot read a transaction before a replica has it."""
+
+
+def should_acknowledge(durability: Durability, primary: Instance, replica: Instance) -> bool:
+    """Return whether a server should acknowledge commits as a direct replica of a primary.
+
+    A failover could not use the only copy of a transaction on a delayed replica, or on one with several sources.
+    """
+    is_unfit = len(replica.channels) > 1 or any(channel.sql_delay for channel in replica.channels)
+    if durability is Durability.ASYNC or is_unfit or replica.semi_sync.priority == 0:
+        return False
+    return durability is not Durability.STRICT_CROSS_SITE or _is_remote(replica, primary)
+
+
+def _is_remote(replica: Instance, primary: Instance) -> bool:
+    return replica.data_center not in ("", primary.data_center)
+
+
+def may_acknowledge(replica: Instance) -> bool:
+    """Return whether the replica side is enabled, or still in use: the IO thread adopts a change when it starts."""
+    return bool(replica.semi_sync.replica_enabled or replica.semi_sync.replica_status)
+
+
+def why_not_in_force(durability: Durability, primary: Instance, members: Iterable[Instance]) -> str:
+    """Return how the commits of a primary differ from a durability; empty if they do not."""
+    state = primary.semi_sync
+    if durability is Durability.ASYNC:
+        return "its commits wait for replicas" if state.source_enabled else ""
+    if not state.source_enabled:
+        return "semi-synchronous replication is switched off"
+    if state.source_status is False:
+        return "it has fallen back to asynchronous replication"
+    if state.lacks_replicas:
+        return "too few acknowledging replicas are connected"
+    if durability.is_strict != ((state.timeout or timedelta()) >= NO_FALLBACK):
+        return f"its semi-sync timeout is {value_text(state.timeout)}"
+    if durability.is_strict and not state.waits_without_replicas:
+        return "it does not wait while no replica is connected"
+    if state.wait_point != AFTER_SYNC:
+        return f"its wait point is {state.wait_point or 'unknown'}"
+    if durability is Durability.STRICT_CROSS_SITE:
+        if not primary.data_center:
+            return "its data centre is unknown"
+        for replica in members:
+            is_connected = primary.key in replica.sources and not replica.reading.has_failed
+            if is_connected and may_acknowledge(replica) and not _is_remote(replica, primary):
+                return f"{replica.key} acknowledges, and is not known to be in another data centre"
+    return ""

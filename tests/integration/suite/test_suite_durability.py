@@ -1,0 +1,182 @@
+"""Durability on real servers: established by one command, and kept through failovers, rejoins and restarts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from pathlib import Path
+
+import grpc
+import pymysql
+import pytest
+from primacy.consensus.v1 import registry_pb2
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from services.shared.mysql.privileges import Task
+from tests.support.command_line import Done, primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.outcome import is_writable, name_of
+from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite import Suite
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+
+
+class Cluster:
+    """A fleet with one node, and the observations that the tests share."""
+
+    def __init__(self, fleet: Fleet, directory: Path) -> None:
+        account = fleet.credentials.replication
+        settings = {
+            "PRIMACY_DISCOVERY_DATA_CENTER_QUERY": "SELECT data_center FROM lab.placement",
+            "PRIMACY_DISCOVERY_POLL": "1s",
+            "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s",
+            "PRIMACY_RECOVERY_REPLICATION_USER": account.user,
+            "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
+        }
+        self.fleet = fleet
+        self.suite = Suite(fleet, directory / "suite", nodes=1, settings=settings)
+
+    async def settle(self) -> None:
+        await self.suite.set_policy(failure_timeout=timedelta(seconds=2), rejoin_automatically=True)
+        await self.suite.settled(self.fleet)
+
+    async def run(self, *command: str) -> Done:
+        (primary,) = (await self.suite.node(1).primaries()).values()
+        return await primacy(*command, primary.cluster_id, "--reason=test", f"--nodes={self.suite.node(1).node}")
+
+    async def set(self, durability: str) -> Done:
+        return await self.run("policy", "set", f"--durability={durability}")
+
+    async def until(self, condition: Callable[[], Awaitable[object]]) -> None:
+        errors = (pymysql.MySQLError, grpc.aio.AioRpcError)
+        await eventually(condition, within=40, retry_on=errors, message=self.suite.logs)
+
+    async def protected(self, primary: LabInstance, *acknowledgers: LabInstance) -> None:
+        """Wait until a primary waits for exactly these replicas, and the registry and discovery show that."""
+        node = self.suite.node(1)
+
+        async def is_in_force() -> bool:
+            listed = await node.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
+            states = [
+                (name_of(state.primary), set(map(name_of, state.acknowledgers))) for state in listed.durability_states
+            ]
+            status = await semi_sync(primary, "STATUS")
+            return (
+                states == [(primary.endpoint, {replica.endpoint for replica in acknowledgers})]
+                and (status["status"], status["clients"]) == ("ON", str(len(acknowledgers)))
+                and (await node.instances())[primary.endpoint].semi_sync.clients == len(acknowledgers)
+                and await is_writable(primary)
+                and all(recovery.HasField("end_time") for recovery in await node.recoveries())
+            )
+
+        await self.until(is_in_force)
+
+
+async def semi_sync(server: LabInstance, kind: str = "VARIABLES") -> dict[str, str]:
+    """Return the variables or the status of the source side, without the prefix of their names."""
+    shown = await server.query(f"SHOW GLOBAL {kind} LIKE 'rpl_semi_sync%'")
+    parts = ((row["Variable_name"].split("_", 4), row["Value"]) for row in shown)
+    return {name[4]: value for name, value in parts if name[3] in ("source", "master")}
+
+
+async def heartbeat_s(replica: LabInstance) -> float:
+    if replica.flavor is Flavor.MARIADB:
+        return float(await replica.status("Slave_heartbeat_period"))
+    (row,) = await replica.query("SELECT * FROM performance_schema.replication_connection_configuration")
+    return float(row["HEARTBEAT_INTERVAL"])
+
+
+async def set_heartbeat(replica: LabInstance, seconds: int) -> None:
+    change = "MASTER TO MASTER" if replica.flavor is Flavor.MARIADB else "REPLICATION SOURCE TO SOURCE"
+    await replica.execute("STOP REPLICA", f"CHANGE {change}_HEARTBEAT_PERIOD = {seconds}", "START REPLICA")
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_strict_durability_is_established_kept_and_lowered(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p@dc1 -> near@dc1 far@dc2", flavor=flavor)
+    p, near, far, cluster = fleet["p"], fleet["near"], fleet["far"], Cluster(fleet, tmp_path)
+    if flavor is Flavor.MYSQL:
+        await fleet.permit(Task.INSTALL_PLUGINS)
+    await set_heartbeat(far, 30)
+    async with cluster.suite as suite:
+        await cluster.settle()
+        done = await cluster.set("strict-cross-site")
+        assert done.code == 0, done.err + suite.logs()
+        assert "round trip" in done.out
+        assert ("option file" in done.out) is (flavor is Flavor.MARIADB)
+        await cluster.protected(p, far)
+        assert await heartbeat_s(far) == 1
+        await insert(p, 1)
+
+        # The acknowledging replicas follow the site of the primary.
+        done = await cluster.run("switchover", f"--to={far.endpoint}")
+        assert done.code == 0, done.out + done.err
+        await cluster.protected(far, p, near)
+        await insert(far, 2)
+
+        # After a power cut, the primary is reopened, and waits from its first commit.
+        for server in fleet:
+            server.kill()
+        await eventually(lambda: not any(server.running for server in fleet), within=10)
+        option_file = ["--read-only=ON"] if flavor is Flavor.MARIADB else []
+        await asyncio.gather(*(server.start(*option_file) for server in fleet))
+        await cluster.until(lambda: is_writable(far))
+        assert (await semi_sync(far))["enabled"] == "ON"
+        assert not await is_writable(p)
+        await cluster.protected(far, p, near)
+        await insert(far, 3)
+
+        # A dead replica leaves the list, so that a primary that hangs can be replaced.
+        p.kill()
+        await cluster.protected(far, near)
+        await insert(far, 4)
+        far.stop()
+        await cluster.until(lambda: is_writable(near))
+        failover = next(
+            record for record in await suite.node(1).recoveries() if record.kind == pb.RECOVERY_KIND_DEAD_PRIMARY
+        )
+        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE
+        assert await rows(near) == [1, 2, 3, 4]
+        far.kill()
+
+        # Without a replica, commits wait until one command lowers the durability.
+        commit = asyncio.create_task(near.execute("INSERT INTO app.writes (id) VALUES (5)", timeout_s=90))
+
+        async def waits_as_published_primary() -> bool:
+            is_published = near.endpoint in await suite.node(1).primaries()
+            return is_published and (await semi_sync(near, "STATUS"))["wait_sessions"] == "1"
+
+        await cluster.until(waits_as_published_primary)
+        refused = await cluster.set("strict")
+        assert (refused.code, "no running replica" in refused.err, commit.done()) == (1, True, False), refused.err
+        done = await cluster.set("semi-sync")
+        assert done.code == 0, done.err + suite.logs()
+        await commit
+
+
+@pytest.mark.parametrize(("flavor", "durability"), [(Flavor.MYSQL, ""), (Flavor.MARIADB, "strict")])
+async def test_pair_is_protected_again_after_failover_and_rejoin(
+    lab: Lab, tmp_path: Path, flavor: Flavor, durability: str
+) -> None:
+    fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
+    p, r, cluster = fleet["p"], fleet["r"], Cluster(fleet, tmp_path)
+    await set_heartbeat(r, 2)
+    async with cluster.suite:
+        await cluster.settle()
+        if durability:
+            assert (await cluster.set(durability)).code == 0
+        await cluster.protected(p, r)
+        await insert(p, 1)
+        heartbeat = await heartbeat_s(r)
+
+        p.kill()
+        await cluster.until(lambda: is_writable(r))
+        await p.start()
+
+        await cluster.protected(r, p)
+        await insert(r, 2)
+        assert await heartbeat_s(p) == heartbeat
+        assert (await semi_sync(p))["enabled"] == "OFF"

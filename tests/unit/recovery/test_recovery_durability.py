@@ -1,0 +1,165 @@
+"""Durability on values: the desired settings, their order, the list of acknowledging replicas, and the loss proof."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from primacy.consensus.v1.registry_pb2 import DurabilityState
+
+from services.recovery.core.durability import FOREVER, state_to_remember
+from services.recovery.core.model.plan import LossState, Plan
+from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.operations import SetSemiSync
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.situation import Situation
+from services.shared.registry.policy import Durability, LossRule
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.convert import key_to_proto
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import SemiSync, ServerSettings
+from tests.support.recovery.topologies import (
+    NOW,
+    READ,
+    SEMI_SYNC,
+    UNREADABLE,
+    P,
+    key,
+    mariadb_primary,
+    mariadb_replica,
+    planned,
+    primary,
+    replica,
+    snapshot,
+)
+
+MINUTE = timedelta(minutes=1)
+OFF = SemiSync(source_enabled=False, replica_enabled=False)
+ON = replace(OFF, replica_enabled=True, replica_status=True)
+WAITS = replace(
+    SEMI_SYNC, clients=1, replica_enabled=False, timeout=FOREVER, wait_point="AFTER_SYNC", waits_without_replicas=True
+)
+LONG_DEAD = replace(UNREADABLE, last_seen_time=NOW - 10 * MINUTE)
+CROSS_SITE = Durability.STRICT_CROSS_SITE
+
+
+def live(name: str, site: str = "west", semi_sync: SemiSync = ON, **facts: Any) -> Instance:
+    return replica(name, data_center=site, semi_sync=semi_sync, io_state=ThreadState.ON, **facts)
+
+
+def in_force(*listed: str, durability: Durability | None = Durability.STRICT) -> PlanningPolicy:
+    state = DurabilityState(
+        primary=key_to_proto(P), wait_count=1, timeout=FOREVER, strict=bool(durability), read_time=NOW - MINUTE
+    )
+    return PlanningPolicy(
+        durability=durability, loss_rule=LossRule.LOSSLESS, remembered=state, acknowledgers=frozenset(map(key, listed))
+    )
+
+
+def switches(plan: Plan) -> list[tuple[str, bool | None]]:
+    """Return the side that each step switches: that of the replica if it has one, else that of the source."""
+    return [
+        (step.instance.host, switch.source if switch.replica is None else switch.replica)
+        for step in plan.steps
+        for switch in step.operations_of(SetSemiSync)
+        if step.instance
+    ]
+
+
+def reconciled(policy: PlanningPolicy, *servers: Instance) -> Plan:
+    return planned(*servers, kind=RecoveryKind.RECONCILE, policy=policy)
+
+
+def test_commits_always_have_a_replica_while_the_settings_change() -> None:
+    servers = primary(reading=READ, semi_sync=OFF), live("a", "east"), live("b", semi_sync=OFF)
+    policy = PlanningPolicy(durability=CROSS_SITE)
+    assert switches(reconciled(policy, *servers)) == [("b", True), ("p", True), ("a", False)]
+    held = replace(policy, hands_off={key("b"): "maintenance"})
+    assert switches(reconciled(held, primary(reading=READ, semi_sync=WAITS), *servers[1:])) == []
+
+
+@pytest.mark.parametrize(
+    ("replicas", "reason"),
+    [
+        ([], "has no replica"),
+        ([live("a", "east"), live("b", "")], "outside east"),
+        ([live("a", sql_delay=MINUTE)], "that can acknowledge"),
+        ([live("a", gtid_positioning=False)], "without GTIDs"),
+    ],
+)
+def test_unattainable_durability_is_refused(replicas: list[Instance], reason: str) -> None:
+    plan = reconciled(PlanningPolicy(durability=CROSS_SITE), primary(reading=READ, semi_sync=OFF), *replicas)
+    assert reason in plan.refusal_reason
+
+
+@pytest.mark.parametrize(("uptime", "expected"), [(MINUTE / 2, [("p", True)]), (2 * MINUTE, [])])
+def test_remembered_wait_is_restored_only_after_a_restart(uptime: timedelta, expected: list[object]) -> None:
+    server = primary(reading=READ, semi_sync=OFF, uptime=uptime)
+    assert switches(reconciled(in_force("a", durability=None), server, live("a"))) == expected
+
+
+@pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER, RecoveryKind.RESTARTED_PRIMARY])
+def test_no_server_becomes_writable_before_it_waits(kind: RecoveryKind) -> None:
+    server = primary(reading=READ, semi_sync=WAITS, read_only=kind is RecoveryKind.RESTARTED_PRIMARY)
+    plan = planned(server, live("a"), kind=kind, policy=in_force("a"), any_target=True)
+    (step,) = (step for step in plan.steps if step.enables_writes)
+    assert step.operations[0] == SetSemiSync(True, None, 1, FOREVER, "AFTER_SYNC", True)
+
+
+def test_replicas_acknowledge_by_the_site_of_the_new_primary() -> None:
+    servers = primary(semi_sync=WAITS), live("a"), live("b"), live("c", "east", OFF)
+    plan = planned(*servers, target=key("a"), policy=in_force("a", "b", durability=CROSS_SITE))
+    assert switches(plan) == [("p", False), ("a", True), ("b", False), ("c", True)]
+
+
+@pytest.mark.parametrize(
+    ("other", "listed", "is_proven"),
+    [
+        pytest.param(live("b", "north"), "ab", True, id="three sites"),
+        pytest.param(live("b", "east", OFF, reading=UNREADABLE), "a", True, id="cut off, does not acknowledge"),
+        pytest.param(live("b", semi_sync=OFF, reading=UNREADABLE), "ab", False, id="listed, not yet seen enabled"),
+        pytest.param(live("b", reading=UNREADABLE), "a", False, id="seen enabled, not yet listed"),
+        pytest.param(live("b", uptime=timedelta()), "ab", False, id="restarted"),
+        pytest.param(live("b", reading=LONG_DEAD), "a", True, id="long dead"),
+        pytest.param(live("b", "east", reading=LONG_DEAD), "a", False, id="long dead, in the site that is cut off"),
+    ],
+)
+def test_silent_primary_is_replaced_only_with_every_acknowledgement(
+    other: Instance, listed: str, is_proven: bool
+) -> None:
+    plan = planned(primary(reading=UNREADABLE, semi_sync=WAITS), live("a"), other, policy=in_force(*listed))
+    assert (plan.chosen is not None, plan.loss.state is LossState.PROVEN_NONE) == (is_proven, is_proven)
+
+
+@pytest.mark.parametrize(("uptime", "is_promoted"), [(2 * MINUTE, True), (MINUTE / 2, False)])
+def test_waiting_commits_in_the_position_of_mariadb_are_no_loss(uptime: timedelta, is_promoted: bool) -> None:
+    survivor = mariadb_replica("a", 99, semi_sync=ON, uptime=uptime)
+    assert bool(planned(mariadb_primary(semi_sync=WAITS), survivor, policy=in_force("a")).chosen) is is_promoted
+
+
+@pytest.mark.parametrize("all_back", [True, False])
+def test_power_cut_ends_with_a_primary_when_every_copy_was_read(all_back: bool) -> None:
+    rewound = primary(reading=READ, read_only=True, semi_sync=OFF, settings=ServerSettings(sync_binlog=0))
+    replicas = live("a", received=105), live("b", reading=READ if all_back else UNREADABLE)
+    plan = planned(rewound, *replicas, policy=in_force("a", "b"))
+    assert any(step.kind is StepKind.PROMOTE for step in plan.steps) is all_back
+    assert plan.loss.state is LossState.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("clients", "received", "expected"),
+    [
+        pytest.param(1, 100, ["a"], id="disconnected"),
+        pytest.param(2, 100, ["a", "b"], id="still connected"),
+        pytest.param(1, 99, None, id="it may have the only copy"),
+    ],
+)
+def test_dead_replica_leaves_the_list_only_with_evidence(
+    clients: int, received: int, expected: list[str] | None
+) -> None:
+    server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
+    servers = snapshot(server, live("a", received=received), live("b", reading=LONG_DEAD))
+    state = state_to_remember(Situation(servers, P, NOW, in_force("a", "b")), NOW, 7)
+    assert (state and [endpoint.host for endpoint in state.acknowledgers]) == expected
