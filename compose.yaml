@@ -107,6 +107,8 @@ services:
       PRIMACY_RECOVERY_MYSQL_USER: primacy
       PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE: /run/secrets/mysql_password
     secrets: [mysql_password]
+    volumes:
+      - node1-recovery:/var/lib/primacy
     ports:
       - "127.0.0.1:14053:14053"
     healthcheck:
@@ -213,6 +215,8 @@ services:
       PRIMACY_RECOVERY_MYSQL_USER: primacy
       PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE: /run/secrets/mysql_password
     secrets: [mysql_password]
+    volumes:
+      - node2-recovery:/var/lib/primacy
     ports:
       - "127.0.0.1:14063:14053"
     healthcheck:
@@ -319,6 +323,8 @@ services:
       PRIMACY_RECOVERY_MYSQL_USER: primacy
       PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE: /run/secrets/mysql_password
     secrets: [mysql_password]
+    volumes:
+      - node3-recovery:/var/lib/primacy
     ports:
       - "127.0.0.1:14073:14053"
     healthcheck:
@@ -350,9 +356,12 @@ volumes:
   node1-consensus: {}
   node1-discovery: {}
   node1-analysis: {}
+  node1-recovery: {}
   node2-consensus: {}
   node2-discovery: {}
   node2-analysis: {}
+  node2-recovery: {}
   node3-consensus: {}
   node3-discovery: {}
   node3-analysis: {}
+  node3-recovery: {}

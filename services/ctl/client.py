@@ -24,6 +24,7 @@ from primacy.analysis.v1 import analysis_pb2_grpc
 from primacy.consensus.v1 import audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.recovery.v1 import (
+    export_pb2_grpc,
     health_pb2_grpc,
     notification_pb2_grpc,
     recovery_pb2,
@@ -94,6 +95,7 @@ ANALYSIS: Final = Api(Service.ANALYSIS, analysis_pb2_grpc.AnalysisServiceStub)
 RECOVERY: Final = Api(Service.RECOVERY, recovery_pb2_grpc.RecoveryServiceStub)
 HEALTH: Final = Api(Service.RECOVERY, health_pb2_grpc.HealthServiceStub)
 TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
+EXPORTS: Final = Api(Service.RECOVERY, export_pb2_grpc.ExportServiceStub)
 NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
 GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)
 AUDIT: Final = Api(Service.CONSENSUS, audit_pb2_grpc.AuditServiceStub)
@@ -372,7 +374,7 @@ class Suite:
                 raise NoNodeResponds(tuple(failures.values())).described()
             needs_warning = not current
             try:
-                async with aclosing(self._read(node.endpoint(stream.service), stream)) as messages:
+                async with aclosing(self.stream_at(node.endpoint(stream.service), stream)) as messages:
                     async for message in messages:
                         failures.clear()
                         if needs_warning:
@@ -399,7 +401,8 @@ class Suite:
             return False
         return node not in (await self.current() or (node,))
 
-    async def _read(self, endpoint: str, stream: StreamCall[T]) -> AsyncGenerator[T]:
+    async def stream_at(self, endpoint: str, stream: StreamCall[T]) -> AsyncGenerator[T]:
+        """Yield the messages of a stream from one endpoint, or raise `CallFailed`."""
         where = f"{stream.service.label} at {endpoint}"
         call = stream.open(self.channel(endpoint))
         try:

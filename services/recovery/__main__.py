@@ -12,7 +12,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from primacy.recovery.v1 import health_pb2_grpc, notification_pb2_grpc, recovery_pb2_grpc, topology_pb2_grpc
+from primacy.recovery.v1 import (
+    export_pb2_grpc,
+    health_pb2_grpc,
+    notification_pb2_grpc,
+    recovery_pb2_grpc,
+    topology_pb2_grpc,
+)
 
 from services.recovery.app import RecoveryApp
 from services.recovery.clients.consensus_client import ConsensusClient
@@ -28,6 +34,7 @@ from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.logins import LoginChecks
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
+from services.recovery.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.health import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
@@ -132,6 +139,7 @@ def executor_settings(settings: RecoverySettings) -> ExecutorSettings:
         settings.server_threads,
         settings.fence_threads,
         credentials(settings),
+        export_dir=settings.export_dir,
     )
 
 
@@ -214,7 +222,13 @@ class Inputs:
 async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
     stop = stop_signal()
     forwarding = ForwardInterceptor(carrying(partial(open_channel, settings=settings)), FORWARD_WITHIN_S)
-    services = [SERVICE_NAME, TOPOLOGY_SERVICE_NAME, NOTIFICATION_SERVICE_NAME, HEALTH_SERVICE_NAME]
+    services = [
+        SERVICE_NAME,
+        TOPOLOGY_SERVICE_NAME,
+        NOTIFICATION_SERVICE_NAME,
+        HEALTH_SERVICE_NAME,
+        EXPORT_SERVICE_NAME,
+    ]
     node_state = NodeState()
     policies = Policies(node_state, PlanningPolicy(mode=settings.policy))
     telemetry = Telemetry(settings, "recovery")
@@ -326,6 +340,8 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         presence = Presence(consensus, session_id, feeds.able)
         topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server.grpc)
         recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server.grpc)
+        exports = ExportServicer(node_state, connection, settings.export_dir)
+        export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
         logins = LoginChecks(node, reach)
         group = GroupWatch(settings, node, feeds, logins, lambda: list(filter(None, proxies.errors.values())))
         health = HealthMonitor(app, group.view)

@@ -26,6 +26,7 @@ from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, InMaintenance
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.health import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
@@ -68,6 +69,8 @@ ERRORS: Final[ErrorTable] = {
     ChangeRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "CHANGE_REFUSED"),
     InMaintenance: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "IN_MAINTENANCE"),
     EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
+    ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),
+    ExportUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "EXPORT_UNKNOWN"),
     errors.RecoveryUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN"),
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),

@@ -130,6 +130,9 @@ class RecoverySettings(MysqlAccess):
     link_url: str = ""
     """URL of a page about a recovery, for messages, with `{recovery_id}` or `{trace_id}`; empty = none."""
 
+    export_dir: Path = Path("exports")
+    """Directory for exports of errant transactions, created when needed. After a rebuild it has their only copy."""
+
     audit_file: Path | None = None
     """File to which steps interrupted by a lost lease are appended, in addition to the log. None: the log only."""
 

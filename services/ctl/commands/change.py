@@ -23,6 +23,7 @@ from services.ctl.arguments import (
     parse_request_id,
 )
 from services.ctl.client import DISCOVERY, TOPOLOGY, Method, RequestT, expected_epoch
+from services.ctl.commands.export import export
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import Exit
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester, with_parameters_of
@@ -312,6 +313,9 @@ async def show(session: CommandSession, cluster: OnlyClusterArgument = "") -> Ex
     ]
     session.show(lambda: errant_lines(errant, apart), {"instances": errant, "findings": apart})
     return Exit.WRONG if apart or any(instance.errant_gtid_set for instance in errant) else Exit.OK
+
+
+command(errant_app, timeout="30s")(export)
 
 
 @changing(lambda stub: stub.InjectEmpty, pb.InjectEmptyRequest, errant_app)

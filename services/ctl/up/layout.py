@@ -176,7 +176,7 @@ def _own_settings(
                 "CONSENSUS_ENDPOINT": consensus,
                 "GATEWAY_ENDPOINT": node.endpoint(Service.GATEWAY),
             }
-            return {**endpoints, **_account(options), **policy}
+            return {**endpoints, **_account(options), **policy, "EXPORT_DIR": str(options.data / name / "exports")}
         case Service.GATEWAY:
             endpoints = {f"{other.name}_ENDPOINT": node.endpoint(other) for other in Service if other is not service}
             return {**endpoints, **_peers(options, node, service)}

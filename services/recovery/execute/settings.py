@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
+from pathlib import Path
 from typing import Final
 
 from services.recovery.execute.queries import Credentials
@@ -65,6 +66,7 @@ class ExecutorSettings:
     fence_threads: int = 4
     credentials: Credentials = field(default_factory=Credentials)
     servers: Callable[[], Servers] = TopologySnapshot
+    export_dir: Path = Path("exports")
 
     def session(
         self, key: InstanceKey, token: int = _READER, connection: ConnectionSettings | None = None

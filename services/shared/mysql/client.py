@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
+import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, Final, cast
 
 import pymysql
+from pymysql.constants import COMMAND
 from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 
 from services.shared.mysql.results import LONGEST_ANSWER, MOST_COLUMNS
@@ -24,6 +26,8 @@ TOO_LONG: Final = 2020
 """MySQL's error number for a response that exceeds the client's limit."""
 KEY_REFUSED: Final = 2062
 """MySQL's error number for an insecure call; here, the key of a server is not a pinned one."""
+LONGEST_EVENT: Final = 128 << 20
+"""Limit for an event of a binary log: both images of a row that fills MySQL's default `max_allowed_packet`."""
 
 _LOST: Final = 2013
 _REST_S: Final = 2.0
@@ -92,6 +96,7 @@ class Client(_Connection):  # type: ignore[misc]
         self._uses_sha2 = False
         self._encrypted = False
         self._received = 0
+        self._longest = LONGEST_ANSWER
         self._described = 0
         self._ends_s: float | None = None
         super().__init__(**options)
@@ -164,6 +169,19 @@ class Client(_Connection):  # type: ignore[misc]
         names = [column.name for column in result.fields] if result.rows is not None else []
         return [dict(zip(names, row, strict=True)) for row in result.rows or ()]
 
+    def binary_log(self, file: str) -> Iterator[bytes]:
+        """Yield the events from the start of a file to the current end of the binary log."""
+        position, non_blocking, server_id = 4, 1, 0  # Any other ID would disconnect the replica that has it.
+        request = struct.pack("<IHI", position, non_blocking, server_id) + file.encode()
+        self._execute_command(COMMAND.COM_BINLOG_DUMP, request)
+        self._longest = LONGEST_EVENT
+        while True:
+            self._received, self._ends_s = 0, None
+            packet = self._read_packet()
+            if packet.is_eof_packet():
+                return
+            yield packet.get_all_data()[1:]
+
     def write_packet(self, payload: bytes) -> None:
         """Send a packet; a request for the key that encrypts the password is sent to trusted servers only."""
         if payload == _WANT_KEY and not self._may_be_unverified:
@@ -201,8 +219,8 @@ class Client(_Connection):  # type: ignore[misc]
 
     def _read_bytes(self, num_bytes: int) -> bytes:
         self._received += num_bytes
-        if self._received > LONGEST_ANSWER:
-            raise pymysql.OperationalError(TOO_LONG, f"the response exceeds {LONGEST_ANSWER >> 20} MiB")
+        if self._received > self._longest:
+            raise pymysql.OperationalError(TOO_LONG, f"the response exceeds {self._longest >> 20} MiB")
         parts, missing = [], num_bytes
         while missing > 0:
             parts.append(part := self._read_some(missing))

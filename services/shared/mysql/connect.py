@@ -9,7 +9,7 @@ import select
 import socket
 import ssl
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -296,6 +296,20 @@ class MysqlConnection:
                 raise answer from None
             results.append(answer)
         return results
+
+    def binary_log(self, file: str) -> Iterator[bytes]:
+        """Yield the events from the start of a file to the end of the binary log, then close; errors as in `query`."""
+        # A server sends checksums and MariaDB's GTID events only to a client that declares support for them.
+        self.query(
+            "SET @master_binlog_checksum = 'NONE', @source_binlog_checksum = 'NONE', @mariadb_slave_capability = 4"
+        )
+        assert self._link is not None
+        try:
+            yield from self._link.binary_log(file)
+        except _CLIENT_FAILURES as error:
+            raise self._translated(error) from None
+        finally:
+            self.close()
 
     def ask(self, *statements: str) -> bool:
         """Send statements for the next `read_each` without waiting; return whether they were sent.

@@ -21,6 +21,7 @@ class Task(Enum):
     LIST_EVENTS = "see which scheduled events run on a primary"
     RECOVER = "change replication and `read_only`"
     FENCE = "stop the writes of administrators, and end an applier that waits for the rest of a transaction"
+    EXPORT = "export errant transactions"
     PERSIST = "keep the settings of a durability, and `super_read_only`, after a restart"
     INSTALL_PLUGINS = "install missing semi-sync plugins; it is enough on the table `mysql.plugin`"
     MOVE_EVENTS = "run the old primary's scheduled events on the new one"
@@ -31,7 +32,7 @@ class Task(Enum):
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
 """The tasks of discovery's account."""
-RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE, Task.PERSIST)
+RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE, Task.EXPORT, Task.PERSIST)
 """The tasks of recovery's account. The remaining tasks are optional."""
 
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
@@ -52,6 +53,7 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
     reading = {
         Task.PROBE: ("SELECT", "PROCESS", "REPLICATION CLIENT", "REPLICATION SLAVE"),
         Task.LIST_EVENTS: ("EVENT",),
+        Task.EXPORT: ("SELECT", "REPLICATION CLIENT", "REPLICATION SLAVE"),
     }
     if not dialect.divides_super:
         return {**reading, Task.RECOVER: ("RELOAD", "SUPER")}
@@ -75,6 +77,7 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.LIST_EVENTS: ("EVENT",),
         Task.RECOVER: ("RELOAD", "REPLICATION SLAVE ADMIN", "CONNECTION ADMIN", *read_only),
         Task.FENCE: ("SUPER",),  # The only privilege that permits `SET GLOBAL tx_read_only`.
+        Task.EXPORT: ("SELECT", "BINLOG MONITOR", "REPLICATION SLAVE"),
         Task.MOVE_EVENTS: (dialect.definer_privilege,),
         Task.PURGE: ("BINLOG ADMIN",),
     }

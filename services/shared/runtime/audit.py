@@ -13,7 +13,7 @@ import logging
 import re
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -124,7 +124,7 @@ def _is_recorded(message: Message, field: Any) -> bool:
 log = logging.getLogger(__name__)
 
 RECORDED: Final = frozenset(method for method, role in REQUIRED.items() if role in (Role.OPERATOR, Role.ADMIN))
-"""Full names of the methods whose calls are recorded; all of them are unary."""
+"""Full names of the methods whose calls are recorded; each has a single request."""
 _MAX_NAME: Final = 200
 _MAX_REQUEST: Final = 32 << 10
 _STATUS_DETAILS: Final = "grpc-status-details-bin"
@@ -158,25 +158,42 @@ class AuditInterceptor(HandlerInterceptor):
     def wrap(self, handler: Any, method: str) -> Any:
         if method not in RECORDED:
             return handler
-        return handler._replace(unary_unary=self._recording(handler.unary_unary, method))
 
-    def _recording(self, behaviour: Callable[..., Awaitable[Any]], method: str) -> Callable[..., Awaitable[Any]]:
         async def call(request: Any, context: Any) -> Any:
-            record, begun, response = pb.AuditRecord(method=method, node=self._node), time.monotonic(), None
-            with _no_call_fails(method):
-                self._begin(record, request, context.peer())
-            try:
-                response = await behaviour(request, context)
-            except asyncio.CancelledError:
-                record.status = grpc.StatusCode.CANCELLED.name
-                raise
-            finally:
-                record.duration.FromMilliseconds(round((time.monotonic() - begun) * 1_000))
+            with self._recording(method, request, context) as record:
+                response = await handler.unary_unary(request, context)
                 with _no_call_fails(method):
-                    self._end(record, context, response)
-            return response
+                    record.recovery_id = recovery_id_of(method, response)
+                return response
 
-        return call
+        async def stream(request: Any, context: Any) -> AsyncIterator[Any]:
+            # The record is made before the first data is sent: a client could keep the stream open forever.
+            responses = handler.unary_stream(request, context)
+            with self._recording(method, request, context):
+                first = await anext(responses, None)
+            if first is not None:
+                yield first
+                async for response in responses:
+                    yield response
+
+        return (
+            handler._replace(unary_stream=stream) if handler.response_streaming else handler._replace(unary_unary=call)
+        )
+
+    @contextlib.contextmanager
+    def _recording(self, method: str, request: bytes, context: Any) -> Iterator[pb.AuditRecord]:
+        record, begun = pb.AuditRecord(method=method, node=self._node), time.monotonic()
+        with _no_call_fails(method):
+            self._begin(record, request, context.peer())
+        try:
+            yield record
+        except asyncio.CancelledError:
+            record.status = grpc.StatusCode.CANCELLED.name
+            raise
+        finally:
+            record.duration.FromMilliseconds(round((time.monotonic() - begun) * 1_000))
+            with _no_call_fails(method):
+                self._end(record, context)
 
     def _begin(self, record: pb.AuditRecord, request: bytes, peer: str) -> None:
         now_ms = time.time_ns() // 1_000_000
@@ -193,14 +210,13 @@ class AuditInterceptor(HandlerInterceptor):
                 replaced = self._replaced(record.method, message)
                 record.replaced = "" if replaced is None else message_text(replaced)
 
-    def _end(self, record: pb.AuditRecord, context: Any, response: Any) -> None:
+    def _end(self, record: pb.AuditRecord, context: Any) -> None:
         caller = current_caller()
         if PRESENTED_CALLER in dict(context.invocation_metadata() or ()):
             record.address = caller.address  # The client of the gateway.
         if caller.address != record.address:
             return  # A node forwards the call, so the address is that of the node, not that of the caller.
         record.caller = shown(caller.name, _MAX_NAME)
-        record.recovery_id = recovery_id_of(record.method, response)
         if not record.status:
             record.status = (context.code() or grpc.StatusCode.OK).name
             record.problem = shown(str(context.details() or ""))

@@ -63,6 +63,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _A: "SetPolicy",
     },
     "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth GetNodeReport"},
+    "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
         _O: "Relocate RelocateReplicas Repoint MoveUp MoveBelow MakeCoPrimary TakeSiblings Detach Reattach "

@@ -16,7 +16,7 @@ from tests.support.lab.errors import LabError
 from tests.support.lab.options import user_options
 from tests.support.lab.packages import Progress
 
-_SCHEMA: Final = 12
+_SCHEMA: Final = 13
 """Raise it when accounts, tables or file sizes of the template change."""
 
 _TIMEOUT_S: Final = 120

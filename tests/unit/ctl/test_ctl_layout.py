@@ -49,6 +49,7 @@ def test_services_of_a_node_know_one_another() -> None:
         "PRIMACY_RECOVERY_MYSQL_USER": "primacy",
         "PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE": "/secret",
         "PRIMACY_RECOVERY_POLICY": "observe",
+        "PRIMACY_RECOVERY_EXPORT_DIR": str(OPTIONS.data / "node2" / "exports"),
     }
 
 

@@ -19,7 +19,7 @@ from primacy.consensus.v1 import audit_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import registry_pb2 as registry
 from primacy.discovery.v1 import discovery_pb2  # noqa: F401  Its methods are looked up by name.
-from primacy.recovery.v1 import recovery_pb2, topology_pb2
+from primacy.recovery.v1 import export_pb2, notification_pb2, recovery_pb2, topology_pb2  # noqa: F401  The same.
 
 from services.shared.runtime import audit_trail
 from services.shared.runtime.audit import MAX_TEXT, RECORDED, message_text, recovery_id_of
@@ -98,11 +98,11 @@ async def serving(directory: Path) -> AsyncIterator[World]:
         await world.server.stop()
 
 
-def test_all_recorded_methods_are_unary() -> None:
+def test_all_recorded_methods_have_a_single_request() -> None:
     pool = descriptor_pool.Default()
     for method in RECORDED:
         found = pool.FindMethodByName(method.strip("/").replace("/", "."))
-        assert (found.client_streaming, found.server_streaming) == (False, False), method
+        assert not found.client_streaming, method
 
 
 async def test_each_change_has_one_record_with_the_certified_identity(tmp_path: Path) -> None:

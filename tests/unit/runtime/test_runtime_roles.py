@@ -15,8 +15,8 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import audit_pb2, consensus_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+from primacy.recovery.v1 import export_pb2, notification_pb2, recovery_pb2, topology_pb2
 from primacy.recovery.v1 import health_pb2 as verdict_pb2
-from primacy.recovery.v1 import notification_pb2, recovery_pb2, topology_pb2
 
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.grpc_client import open_channel
@@ -33,6 +33,7 @@ CONTRACTS = (
     consensus_pb2,
     registry_pb2,
     discovery_pb2,
+    export_pb2,
     notification_pb2,
     recovery_pb2,
     topology_pb2,

@@ -1,0 +1,100 @@
+"""`primacy errant export`: saves the transactions that only one server has on this machine."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import AsyncIterator, Mapping
+from contextlib import ExitStack, aclosing
+from pathlib import Path
+from typing import IO, Annotated, Any
+
+import typer
+from primacy.recovery.v1 import export_pb2 as pb
+
+from services.ctl.arguments import parse_instance
+from services.ctl.client import EXPORTS, CallFailed, NoNodeResponds, Suite, known_nodes
+from services.ctl.failure import CtlError, Exit
+from services.ctl.session import CommandSession
+from services.ctl.text import Line, good, line, warn
+from services.shared.runtime.private_files import complete_directory, create_private
+
+
+async def export(
+    session: CommandSession,
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
+    directory: Annotated[Path, typer.Option(metavar="DIR", help="Where to create the export's directory.")] = Path(),
+    saved: Annotated[str, typer.Option(metavar="NAME", help="Fetch the export that a rebuild saved on a node.")] = "",
+) -> None:
+    """Save the transactions that a server has and its primary lacks, as SQL and JSON.
+
+    Transactions that conflict with the primary's rows are kept apart for review. Changes no server, and needs the role
+    admin. Exit code 1, and no files, if the export would not be complete.
+    """
+    request = pb.ExportErrantRequest(instance=parse_instance(instance), saved=saved)
+    try:
+        path = await _download(session.suite, request, directory)
+    except OSError as error:
+        problem = f"cannot write {error.filename2 or directory}: {error.strerror}; choose another --directory"
+        raise CtlError(problem, Exit.REFUSED) from None
+    if path is None:
+        session.show(lambda: [line(f"{instance} has no errant transactions")], {"transactions": 0})
+    else:
+        summary = {**json.loads((path / "summary.json").read_bytes()), "directory": str(path)}
+        session.show(lambda: _lines(summary), summary)
+
+
+async def _download(suite: Suite, request: pb.ExportErrantRequest, directory: Path) -> Path | None:
+    stream, failures = EXPORTS.stream(lambda stub: stub.ExportErrant, request), []
+    nodes = await known_nodes(suite) if request.saved else await suite.current()
+    if not nodes:
+        problem = "no node with a quorum responds, so the primary is not known; see `primacy consensus status`"
+        raise CtlError(problem, Exit.UNAVAILABLE)
+    for node in nodes:
+        try:
+            async with aclosing(suite.stream_at(node.endpoint(stream.service), stream)) as messages:
+                return await _save(messages, directory)
+        except CallFailed as failure:
+            if not failure.is_retryable_elsewhere and failure.remote.reason != "EXPORT_UNKNOWN":
+                raise failure.described() from None
+            failures.append(failure)
+    # A node that does not respond may have the saved export.
+    silent = [failure for failure in failures if failure.is_retryable_elsewhere]
+    raise NoNodeResponds(tuple(silent or failures)).described()
+
+
+async def _save(messages: AsyncIterator[pb.ExportErrantResponse], directory: Path) -> Path | None:
+    path = None
+    files: dict[str, IO[bytes]] = {}
+    with ExitStack() as stack:
+        async for message in messages:
+            if message.progress:
+                if sys.stderr.isatty():
+                    print(message.progress, file=sys.stderr)
+                continue
+            if path is None:
+                path = directory / _plain(message.name)
+                partial = stack.enter_context(complete_directory(path))
+            if message.file not in files:
+                files[message.file] = stack.enter_context(create_private(partial / _plain(message.file)))
+            files[message.file].write(message.data)
+    return path
+
+
+def _plain(name: str) -> str:
+    if not re.fullmatch(r"\w[\w.-]*", name):
+        raise CtlError(f"the node sent the invalid file name {name!r}", Exit.INTERNAL)
+    return name
+
+
+def _lines(summary: Mapping[str, Any]) -> list[Line]:
+    total, withheld = summary["transactions"], summary["withheld"]
+    review = f"{withheld} transaction(s) with a conflict, or that could not be checked"
+    return [
+        line(good("exported"), f" {total} transaction(s) of {summary['server']} to {summary['directory']}"),
+        line(f"  replay.sql     {total - withheld} transaction(s) without a known conflict on {summary['primary']}"),
+        line("  review.sql     ", warn(review) if withheld else review),
+        line(f"  changes.jsonl  {summary['rows']} row(s) and {summary['statements']} statement(s)"),
+        line("Read replay.sql, then run it once on the primary: mysql --binary-mode < replay.sql"),
+    ]

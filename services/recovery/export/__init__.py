@@ -1,0 +1,1 @@
+"""Exports the transactions that only one server has. Reads servers and never changes one; see docs/export.md."""

@@ -1,0 +1,119 @@
+"""Makes an export: a private directory that exists only if it is complete."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import sqlite3
+import time
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from services.recovery.export.errors import ExportUnknown, Incomplete, as_export_failure
+from services.recovery.export.transactions import connected, only_on, read_log
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.private_files import complete_directory, create_private
+from services.shared.topology.key import InstanceKey
+
+_RESERVE: Final = 256 << 20
+"""Bytes that an export leaves free: the store of consensus is usually on the same file system."""
+_PROGRESS_S: Final = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    """The result of an export.
+
+    Attributes:
+        path: Its directory; None if the server has no errant transactions.
+        conflicts: Number of rows and statements that conflict with the primary, or could not be checked.
+        withheld: Number of transactions with such a change.
+    """
+
+    server: InstanceKey
+    primary: InstanceKey
+    path: Path | None = None
+    gtid_set: str = ""
+    transactions: int = 0
+    rows: int = 0
+    statements: int = 0
+    conflicts: int = 0
+    withheld: int = 0
+
+    def __str__(self) -> str:
+        if self.path is None:
+            return f"it has no transactions that {self.primary} lacks"
+        return (
+            f"exported {self.transactions} transaction(s), {self.withheld} of them for review, to {self.path}; "
+            f"fetch them with `primacy errant export {self.server} --saved {self.path.name}`"
+        )
+
+
+def export_to_directory(
+    server: InstanceKey,
+    primary: InstanceKey,
+    connection: ConnectionSettings,
+    directory: Path,
+    progress: Callable[[str], None] = lambda _: None,
+) -> Export:
+    """Write the transactions that a server has and the primary lacks into a new subdirectory, and sync it. Blocks.
+
+    Args:
+        progress: Gets a sentence up to ten times a second; it may raise an exception to cancel the export.
+
+    Raises:
+        ExportFailed: The export would not be complete.
+    """
+    with as_export_failure(server), connected(server, connection) as source, connected(primary, connection) as target:
+        errant = only_on(source, target)
+        if not errant.required():
+            return Export(server, primary)
+        from services.recovery.export import writer  # Most processes never need the decoder.
+
+        path = directory.absolute() / f"{_prefix(server)}{utc_now():%Y%m%dT%H%M%S.%fZ}"
+        with complete_directory(path) as partial:
+            report = _supervised(progress, partial)
+            with connected(server, connection) as dump:
+                index = writer.copy_events(read_log(dump, errant), partial, report)
+            try:
+                counts = writer.write_changes(source, target, index, partial, report)
+            except sqlite3.Error as error:
+                raise Incomplete(f"{directory}: {error}") from error
+            if only_on(source, target) != errant:
+                raise Incomplete(f"they changed during the export; stop its writes: `primacy read-only {server} on`")
+            export = Export(server, primary, path, str(errant), **counts)
+            summary = {**asdict(export), "server": str(server), "primary": str(primary)}
+            del summary["path"]
+            with create_private(partial / "summary.json") as file:
+                file.write(json.dumps(summary, indent=2).encode() + b"\n")
+        return export
+
+
+def saved_export(server: InstanceKey, directory: Path, name: str) -> Path:
+    """Return the directory of an earlier export of a server, or raise `ExportUnknown`."""
+    if not re.fullmatch(re.escape(_prefix(server)) + r"[0-9T.]{22}Z", name) or not (directory / name).is_dir():
+        raise ExportUnknown(str(server), name[:300])
+    return directory / name
+
+
+def _prefix(server: InstanceKey) -> str:
+    return f"errant-{re.sub(r'[^A-Za-z0-9.-]', '_', server.host)[:150]}-{server.port}-"
+
+
+def _supervised(progress: Callable[[str], None], directory: Path) -> Callable[[str], None]:
+    """Return a function to call for every event, which reports progress and checks the free space now and then."""
+    next_s = 0.0
+
+    def report(sentence: str) -> None:
+        nonlocal next_s
+        if time.monotonic() >= next_s:
+            next_s = time.monotonic() + _PROGRESS_S
+            if shutil.disk_usage(directory).free < _RESERVE:
+                raise Incomplete(f"less than {_RESERVE >> 20} MiB are free in {directory.parent} on the node")
+            progress(sentence)
+
+    return report

@@ -1,0 +1,185 @@
+"""Determines the errant transactions of a server, and reads all of them from its binary log."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.export.errors import Incomplete, as_export_failure
+from services.recovery.export.events import GTIDS, WITHOUT_CHANGES, Event, Kind, gtid_of, parse, uncompressed
+from services.recovery.export.statements import Query
+from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
+from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
+from services.shared.mysql.extra_transactions import newest_by_server
+from services.shared.mysql.gtid import MysqlGtidSet, abbreviated
+from services.shared.mysql.privileges import Task, grant_statement, required_privileges
+from services.shared.topology.key import InstanceKey
+
+_STATEMENT_LIMIT: Final = timedelta(seconds=10)
+
+
+@contextmanager
+def connected(server: InstanceKey, settings: ConnectionSettings) -> Iterator[MysqlConnection]:
+    """Open a session for reading, with times in UTC and a time limit for each statement."""
+    wait = 2 * _STATEMENT_LIMIT
+    settings = replace(settings, statement_limit=_STATEMENT_LIMIT, read_timeout=wait, write_timeout=wait)
+    connection = MysqlConnection.connect(server, replace(settings, program_name="primacy-export"))
+    try:
+        yield connection
+    finally:
+        connection.quit()
+
+
+@dataclass(frozen=True, slots=True)
+class MysqlErrant:
+    """Transactions of a MySQL server."""
+
+    gtids: MysqlGtidSet
+
+    def __str__(self) -> str:
+        return str(self.gtids)
+
+    def __contains__(self, gtid: str) -> bool:
+        source, *tag, number = gtid.split(":")  # `parse` would fill its cache with every GTID of the log.
+        return MysqlGtidSet({(source, "".join(tag)): ((int(number), int(number)),)}) <= self.gtids
+
+    def begins_after(self, previous: str) -> bool:
+        """Return whether none of them precedes a log file, given the GTIDs in its header."""
+        return not self.gtids & MysqlGtidSet.parse(previous)
+
+    def required(self) -> int:
+        """Return the number of transactions for which `is_required` holds."""
+        return self.gtids.count()
+
+    def is_required(self, gtid: str) -> bool:
+        """Return whether one of these transactions is known to exist."""
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class MariadbErrant:
+    """Transactions of a MariaDB server: sequence numbers by domain and server ID. Methods as in `MysqlErrant`.
+
+    Other servers have used some numbers of a range, so only its last one is known to exist.
+    """
+
+    ranges: Mapping[tuple[int, int], range]
+
+    def __str__(self) -> str:
+        return ",".join(f"{domain}-{writer}-{span[0]}-{span[-1]}" for (domain, writer), span in self.ranges.items())
+
+    def __contains__(self, gtid: str) -> bool:
+        domain, writer, number = map(int, gtid.split("-"))
+        return number in self.ranges.get((domain, writer), ())
+
+    def begins_after(self, previous: str) -> bool:
+        newest = newest_by_server(previous.strip("[]"))
+        return all(newest.get(origin, 0) < span[0] for origin, span in self.ranges.items())
+
+    def required(self) -> int:
+        return len(self.ranges)
+
+    def is_required(self, gtid: str) -> bool:
+        domain, writer, number = map(int, gtid.split("-"))
+        return number == self.ranges[domain, writer][-1]
+
+
+Errant = MysqlErrant | MariadbErrant
+
+
+def only_on(server: MysqlConnection, other: MysqlConnection) -> Errant:
+    """Return the transactions that a server has and another one lacks. The other one is read last."""
+    mariadb = Dialect.of_session(server.server_version).mariadb
+    if mariadb != Dialect.of_session(other.server_version).mariadb:
+        raise Incomplete("the GTIDs of MySQL and MariaDB cannot be compared")
+    if not mariadb:
+        return MysqlErrant(_logged(server) - _logged(other))
+    select = "SELECT CONCAT(@@gtid_binlog_state, ',', @@gtid_slave_pos) AS gtids, @@GLOBAL.server_id AS id"
+    state = server.query(select)[0]
+    return mariadb_errant(str(state["gtids"]), int(state["id"]), str(other.query(select)[0]["gtids"]))
+
+
+def mariadb_errant(state: str, server_id: int, other_state: str) -> MariadbErrant:
+    """Return the transactions in the GTID state of a server that another state lacks."""
+    own, other = newest_by_server(state), newest_by_server(other_state)
+    ranges = {}
+    for origin, last in sorted(own.items()):
+        domain, writer = origin
+        shared = max((min(own[key], other[key]) for key in own.keys() & other.keys() if key[0] == domain), default=0)
+        # A server that was made from a backup does not list the writers before that backup.
+        inherited = origin not in other and writer != server_id and last < shared
+        if last > other.get(origin, 0) and not inherited:
+            ranges[origin] = range(other.get(origin, 0) + 1, last + 1)
+    return MariadbErrant(ranges)
+
+
+def _logged(server: MysqlConnection) -> MysqlGtidSet:
+    """Return the executed GTIDs, and those of commits that are logged and wait for an acknowledgement."""
+    (state,), (executed,) = server.query_each(
+        "SELECT @@GLOBAL.gtid_owned AS owned, @@server_uuid AS uuid, @@gtid_mode AS mode",
+        "SELECT @@GLOBAL.gtid_executed AS gtids",
+    )
+    if state["mode"] != "ON":
+        raise Incomplete(f"{server.key} has gtid_mode={state['mode']}, so transactions cannot be compared")
+    waiting = MysqlGtidSet.parse(re.sub(r"#\d+", "", state["owned"])).only_uuids([state["uuid"]])
+    return MysqlGtidSet.parse(executed["gtids"]) | waiting
+
+
+def read_log(server: MysqlConnection, errant: Errant) -> Iterator[tuple[str, Event]]:
+    """Yield all events from the first file with an errant transaction on, each with its GTID if that is errant.
+
+    The connection cannot be used afterwards.
+
+    Raises:
+        Incomplete: The log lacks a transaction; this may be raised after the last event.
+    """
+    account = str(server.query("SELECT CURRENT_USER() AS account")[0]["account"])
+    grant = grant_statement(required_privileges([Task.EXPORT], Dialect.of_session(server.server_version)), account)
+    gtid, missing = "", errant.required()
+    try:
+        for event in parse(server.binary_log(_first_file(server, errant))):
+            if event.kind == Kind.FORMAT_DESCRIPTION:
+                gtid = ""
+            elif event.kind in GTIDS:
+                gtid = gtid if (gtid := gtid_of(event)) in errant else ""
+                missing -= bool(gtid) and errant.is_required(gtid)
+            yield gtid, event
+    except (AccessDenied, PrivilegeMissing):
+        raise Incomplete(f"the account may not read the binary log; it needs {grant}") from None
+    if missing > 0:
+        raise _not_logged(errant)
+
+
+def _first_file(server: MysqlConnection, errant: Errant) -> str:
+    for file in reversed(server.query("SHOW BINARY LOGS")):
+        for event in server.query(f"SHOW BINLOG EVENTS IN {literal(file['Log_name'])} LIMIT 3"):
+            if event["Event_type"] in ("Previous_gtids", "Gtid_list") and errant.begins_after(event["Info"]):
+                return str(file["Log_name"])
+    raise _not_logged(errant)
+
+
+def _not_logged(errant: Errant) -> Incomplete:
+    return Incomplete(
+        f"some of {abbreviated(str(errant), 300)} were purged from its binary log, or never logged; "
+        "back the server up, and compare its tables with the primary's"
+    )
+
+
+def changes_data(server: InstanceKey, gtid_set: str, connection: ConnectionSettings) -> bool:
+    """Return whether some transactions of a MySQL server change rows, definitions or accounts. Blocks.
+
+    Raises:
+        ExportFailed: That is unknown, for example because they were purged.
+    """
+    with as_export_failure(server), connected(server, connection) as session:
+        log = read_log(session, MysqlErrant(MysqlGtidSet.parse(gtid_set)))
+        events = (event for gtid, logged in log if gtid for event in uncompressed(logged))
+        return not all(
+            Query.parse(event).changes_nothing if event.kind == Kind.QUERY else event.kind in WITHOUT_CHANGES
+            for event in events
+        )

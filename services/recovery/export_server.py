@@ -1,0 +1,95 @@
+"""The gRPC servicer that sends exports of errant transactions. Any node serves it: an export needs no lease."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import threading
+from collections.abc import AsyncIterator
+from concurrent.futures import CancelledError, ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import IO, Any, Final
+
+from primacy.recovery.v1 import export_pb2 as pb
+from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
+
+from services.recovery.export.errors import ExportFailed, as_export_failure
+from services.recovery.export.files import export_to_directory, saved_export
+from services.recovery.node.state import NodeState
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.runtime.errors import InstanceUnknown
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.requests import key_from_request
+
+EXPORT_SERVICE_NAME: Final = "primacy.recovery.v1.ExportService"
+_CHUNK: Final = 256 << 10
+
+
+class ExportServicer(pb_grpc.ExportServiceServicer):
+    """Makes one export at a time, because decoding competes with recoveries for the interpreter."""
+
+    def __init__(self, node_state: NodeState, connection: ConnectionSettings, directory: Path) -> None:
+        self._node_state = node_state
+        self._connection = connection
+        self._directory = directory
+        self._pool = ThreadPoolExecutor(1, thread_name_prefix="export")
+
+    async def ExportErrant(
+        self, request: pb.ExportErrantRequest, context: Any
+    ) -> AsyncIterator[pb.ExportErrantResponse]:
+        server = self._node_state.snapshot.known_as(key_from_request(request.instance, "instance"))
+        primary = None if request.saved else self._primary_for(server)
+        progress, ended, files = "waiting for the servers, or for another export", threading.Event(), ExitStack()
+
+        def report(sentence: str) -> None:
+            nonlocal progress
+            progress = sentence
+            if ended.is_set():
+                raise CancelledError
+
+        def open_files() -> dict[Path, IO[bytes]]:
+            with as_export_failure(server):
+                if primary is None:
+                    return _opened(saved_export(server, self._directory, request.saved), files)
+                path = export_to_directory(server, primary, self._connection, self._directory, report).path
+                if path is None:
+                    return {}
+                try:
+                    return _opened(path, files)
+                finally:
+                    shutil.rmtree(path)  # Open files stay readable, and no data is left however the call ends.
+
+        job = self._pool.submit(open_files)
+        result = asyncio.wrap_future(job)
+
+        def end(_: object) -> None:
+            ended.set()
+            result.cancel()
+            job.add_done_callback(lambda _: files.close())
+
+        context.add_done_callback(end)
+        while not (await asyncio.wait([result], timeout=1))[0]:
+            yield pb.ExportErrantResponse(progress=progress)
+        for path, file in result.result().items():
+            data = None
+            while data is None or len(data) == _CHUNK:
+                data = await asyncio.to_thread(file.read, _CHUNK)
+                yield pb.ExportErrantResponse(name=path.parent.name, file=path.name, data=data)
+
+    def _primary_for(self, server: InstanceKey) -> InstanceKey:
+        snapshot = self._node_state.snapshot
+        if (instance := snapshot.instances.get(server)) is None:
+            raise InstanceUnknown(str(server))
+        published = self._node_state.primaries.get(instance.cluster_id)
+        cluster = snapshot.clusters.get(instance.cluster_id)
+        primary = published.endpoint if published else cluster.primary if cluster else None
+        if primary is None:
+            raise ExportFailed(str(server), "its cluster has no primary to compare it with; see `primacy status`")
+        if primary == server:
+            raise ExportFailed(str(server), "it is the primary; `primacy errant show` lists the servers to export")
+        return primary
+
+
+def _opened(directory: Path, files: ExitStack) -> dict[Path, IO[bytes]]:
+    return {path: files.enter_context(path.open("rb")) for path in sorted(directory.iterdir())}

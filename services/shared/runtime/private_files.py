@@ -1,0 +1,49 @@
+"""Files with application data: readable only by their owner, synced to disk, and never overwritten."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO
+
+
+@contextmanager
+def create_private(path: Path) -> Iterator[IO[bytes]]:
+    """Create a file with mode 0600, and sync it after the block; raise `FileExistsError` if there is one."""
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        yield file
+        file.flush()
+        os.fsync(file)
+
+
+@contextmanager
+def complete_directory(path: Path) -> Iterator[Path]:
+    """Yield a directory with mode 0700, which becomes `path` after the block and is deleted after an exception.
+
+    Raises:
+        OSError: `path` exists and is not an empty directory, or the file system failed.
+    """
+    created = [parent for parent in path.parents if not parent.exists()]
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    partial = Path(tempfile.mkdtemp(".partial", f"{path.name}.", path.parent))
+    try:
+        yield partial
+        _sync(partial)
+        partial.rename(path)
+    except BaseException:
+        shutil.rmtree(partial, ignore_errors=True)
+        raise
+    for entry in (path, *created):
+        _sync(entry.parent)
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
