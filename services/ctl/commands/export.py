@@ -13,7 +13,7 @@ from typing import IO, Annotated, Any
 import typer
 from primacy.recovery.v1 import export_pb2 as pb
 
-from services.ctl.arguments import parse_instance
+from services.ctl.arguments import parse_endpoint
 from services.ctl.client import EXPORTS, CallFailed, NoNodeResponds, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
@@ -32,7 +32,7 @@ async def export(
     Transactions that conflict with the primary's rows are kept apart for review. Changes no server, and needs the role
     admin. Exit code 1, and no files, if the export would not be complete.
     """
-    request = pb.ExportErrantRequest(instance=parse_instance(instance), saved=saved)
+    request = pb.ExportErrantRequest(instance=parse_endpoint(instance), saved=saved)
     try:
         path = await _download(session.suite, request, directory)
     except OSError as error:

@@ -56,10 +56,15 @@ class Query:
 
     def sql(self) -> str:
         """Return the lines that make the `mysql` client run it."""
-        use = f"USE {identifier(self.database)};\n" if self.database else ""
+        prefix = f"USE {identifier(self.database)};\n" if self.database else ""
         # MySQL logs CREATE TABLE ... SELECT with a clause that only an applier can use.
         text = self.text.removesuffix(" START TRANSACTION") if self.begins("CREATE TABLE") else self.text
-        prefix = f"{use}SET {', '.join(self._settings())};\n"
+        settings = self._settings()
+        if collation := settings.get("character_set_client"):
+            # MariaDB 11 does not accept the IDs of its newer collations as a character set.
+            prefix += f"SET collation_connection = {collation};\n"
+            settings["character_set_client"] = "@@character_set_connection"
+        prefix += f"SET {', '.join(f'{name} = {value}' for name, value in settings.items())};\n"
         if not re.search(";|#|--", text):
             return f"{prefix}{text};\n"
         number = 0
@@ -67,7 +72,7 @@ class Query:
             number += 1
         return f"{prefix}DELIMITER {delimiter}\n{text}\n{delimiter}\nDELIMITER ;\n"
 
-    def _settings(self) -> list[str]:
+    def _settings(self) -> dict[str, object]:
         reader = MysqlPacket(self.status + b"\xff", "utf8")
         values: dict[str, object] = {
             "timestamp": self.timestamp,
@@ -107,7 +112,7 @@ class Query:
                 case 131:  # MariaDB's default collations.
                     reader.advance(4 * reader.read_uint8())
                 case _:  # Servers write newer codes last, and appliers stop here, too.
-                    return [f"{name} = {value}" for name, value in values.items()]
+                    return values
 
 
 def variable_sql(event: Event) -> str:

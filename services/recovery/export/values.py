@@ -135,9 +135,10 @@ def _text(text: str) -> Value:
 
 def _string(data: bytes, charset: str) -> Value:
     in_hex = f"_{charset} X'{data.hex()}'" if charset else f"X'{data.hex()}'"
-    with suppress(LookupError, UnicodeError):  # Binary data, or a character set that Python lacks.
-        text = data.decode(_WIDE_ENCODINGS.get(charset) or getattr(charset_by_name(charset), "encoding", "binary"))
-        if charset:
+    known = charset_by_name(charset)
+    if encoding := _WIDE_ENCODINGS.get(charset, known.encoding if known else ""):
+        with suppress(LookupError, UnicodeError):  # Python lacks the character set, or one of its characters.
+            text = data.decode(encoding)
             return Value(_text(text).sql if text.encode() == data else in_hex, text, data)
     return Value(in_hex, {"hex": data.hex()}, data)
 

@@ -107,7 +107,8 @@ async def test_replay_makes_the_tables_equal(lab: Lab, tmp_path: Path, flavor: F
     if dialect.mariadb:
         values |= {"UUID": ("UUID()", "'123e4567-e89b-42d3-a456-426614174000'"), "INET6": ("'1::'", "'::1'")}
     elif dialect.version >= (9,):
-        values["VECTOR(2)"] = ("TO_VECTOR('[1,2]')", "TO_VECTOR('[3,4]')")
+        # PyMySQL reads a vector as ASCII text, so these have no byte above 127.
+        values["VECTOR(2)"] = ("TO_VECTOR('[2,3]')", "TO_VECTOR('[8,0]')")
     columns = ", ".join(f"c{number} {kind}" for number, kind in enumerate(values))
     first, second = (", ".join(row) for row in zip(*values.values(), strict=True))
     await pair.part_after(
