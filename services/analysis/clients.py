@@ -82,6 +82,7 @@ _CONSEQUENCES: Final[Mapping[int, Consequences]] = {
     recovery_pb2.RECOVERY_KIND_SWITCHOVER: Consequences.REPLACED,
     recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY: Consequences.FENCED,
     recovery_pb2.RECOVERY_KIND_REJOIN: Consequences.REJOINED,
+    recovery_pb2.RECOVERY_KIND_REBUILD: Consequences.REJOINED,
 }
 _SUCCEEDED: Final = frozenset(
     {
@@ -127,7 +128,13 @@ def ended_in(records: Iterable[consensus_pb2.RecoveryRecord]) -> Iterator[EndedR
             harmless,
             acknowledged=record.HasField("acknowledgement"),
             automatic=recovery.started_by == _AUTOMATIC,
+            exported=recovery.kind == recovery_pb2.RECOVERY_KIND_REBUILD and _has_exported(record),
         )
+
+
+def _has_exported(record: consensus_pb2.RecoveryRecord) -> bool:
+    steps = (recovery_pb2.Step.FromString(step.data) for step in record.steps)
+    return any(step.kind == recovery_pb2.STEP_KIND_EXPORT and step.state == step.STATE_DONE for step in steps)
 
 
 def _consequences(recovery: recovery_pb2.Recovery) -> Consequences:

@@ -25,7 +25,7 @@ from services.ctl.commands.recoveries import acknowledge, cancel, notify, recove
 from services.ctl.commands.registry import GROUPS
 from services.ctl.commands.routing import app as routing
 from services.ctl.commands.status import health, status
-from services.ctl.commands.switchover import failover, recover, rejoin, switchover
+from services.ctl.commands.switchover import failover, rebuild, recover, rejoin, switchover
 from services.ctl.commands.topology import discover, forget, primaries, topology
 from services.ctl.commands.up import up
 from services.ctl.failure import EXIT_CODES
@@ -45,6 +45,7 @@ _COMMANDS: Final[tuple[Callable[..., Any], ...]] = (
     plan,
     recover,
     rejoin,
+    rebuild,
     switchover,
     failover,
     cancel,

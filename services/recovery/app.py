@@ -34,7 +34,7 @@ from services.recovery.core.gates.earlier_recoveries import (
 from services.recovery.core.gates.gates import closed_gates, gate_ahead, passed_gates
 from services.recovery.core.gates.registry_gates import Closed, GateContext, policy_lines
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState, PublishedPrimary
-from services.recovery.core.model.recovery import Record
+from services.recovery.core.model.recovery import PREEMPTED_BY, Record
 from services.recovery.node.node import RecoveryNode
 from services.recovery.node.policy import OperatorActions
 from services.recovery.node.state import RecoveryQueries
@@ -168,7 +168,7 @@ class RecoveryApp:
             if blocked is None:
                 self._begin(finding.cluster_id, partial(self._recover, finding))
             elif blocked.blocker is BlockerKind.RECOVERY_OPEN:
-                whom = f"the recovery of {finding.instance}"
+                whom = f"{PREEMPTED_BY}{finding.instance}"
                 self._recoveries.preempt(finding.cluster_id, whom, promotes=self._blockers.waits_to_promote(finding))
             await self._pace.yield_to_loop()
 

@@ -281,7 +281,7 @@ class RecoveryRunner:
 
     def _interrupt_copies(self) -> None:
         for command in self._pending.commands:
-            if command.step.kind is StepKind.CLONE and command.step.instance is not None:
+            if command.step.kind is StepKind.COPY and command.step.instance is not None:
                 self._node.executor.interrupt(command.step.instance)
 
     async def _watch_lease(self) -> None:
@@ -363,7 +363,9 @@ class RecoveryRunner:
         step, guard = command.step, self._pending.guard_for(command.step, self._guard)
         if step.kind is StepKind.PUBLISH:
             return await self._publish(step)
-        handler = self._node.side_effects.by_kind.get(step.kind)
+        if isinstance(command, HookCommand) and step.instance is not None:
+            self._node.executor.release([step.instance])  # The hook restarts the server.
+        handler = self._node.side_effects.by_kind.get(StepKind.HOOK if isinstance(command, HookCommand) else step.kind)
         if handler is not None:
             call = handler(command, guard)
             awaited = isinstance(command, HookCommand) and not command.background and not self._cancelled

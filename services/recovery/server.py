@@ -187,6 +187,17 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             )
         return pb.StartRejoinResponse(recovery=convert.recovery_to_proto(recovery))
 
+    async def StartRebuild(self, request: pb.StartRebuildRequest, context: Any) -> pb.StartRebuildResponse:
+        instance, requests = key_from_request(request.instance, "instance"), self._app.requests
+        if request.validate_only:
+            plan = await requests.plan_rebuild(instance, request.cluster)
+            return pb.StartRebuildResponse(plan=convert.plan_to_proto(plan))
+        request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
+        expected = convert_requests.precondition_from_request(request)
+        with self._noting("StartRebuild", _who(request), instance=instance):
+            recovery = await requests.start_rebuild(instance, request.cluster, request_id, _who(request), expected)
+        return pb.StartRebuildResponse(recovery=convert.recovery_to_proto(recovery))
+
     async def StartSwitchover(self, request: pb.StartSwitchoverRequest, context: Any) -> pb.StartSwitchoverResponse:
         terms = convert_requests.terms_from_request(request)
         return pb.StartSwitchoverResponse(**await self._start_on(request, RecoveryKind.SWITCHOVER, terms))

@@ -58,7 +58,7 @@ class RecoverySettings(MysqlAccess):
     replication_password_file: Path | None = None
     """File with the password of `replication_user`."""
     clone_user: str = ""
-    """Account with `BACKUP_ADMIN` only, with which a server copies the data of another one in a rejoin. The server gets
+    """Account with `BACKUP_ADMIN` only, with which a server copies the data of another in a rebuild. The server gets
     its password in clear text. Empty: the account of recoveries, which may change every server."""
     clone_password_file: Path | None = None
     """File with the password of `clone_user`."""

@@ -124,6 +124,7 @@ class EndedRecovery:
         lost: Transactions that the failed instance had and the current primary lacked, or that only the failed instance
             has and whose commit may have been confirmed to a client.
         harmless: Transactions that only the failed instance has, and whose commit was not confirmed to any client.
+        exported: It is a rebuild that has exported these transactions, and may have deleted them on the server.
     """
 
     recovery_id: str
@@ -136,3 +137,4 @@ class EndedRecovery:
     harmless: str = ""
     acknowledged: bool = False
     automatic: bool = True
+    exported: bool = False

@@ -324,10 +324,12 @@ def inject(
     gtid_set: Annotated[
         str, typer.Option("--only", metavar="GTIDS", help="GTID set to inject; default: all errant transactions.")
     ] = "",
+    force: Annotated[bool, typer.Option("--force", help="Inject them even if they change data.")] = False,
 ) -> None:
     """Inject the errant transactions of a replica as empty transactions on the primary.
 
-    This only makes the GTID sets consistent: the data of the replica still differs, so compare it. MySQL only.
+    This only makes the GTID sets equal, so it is for transactions that change no data, such as FLUSH. For all others,
+    and on MariaDB, use `primacy rebuild`.
     """
 
 

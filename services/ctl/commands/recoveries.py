@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import re
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Annotated, Final
@@ -42,7 +42,9 @@ async def follow(suite: Suite, recovery_id: str) -> AsyncIterator[pb.Recovery]:
             return
 
 
-async def until_ended(suite: Suite, recovery_id: str, limit_s: float) -> pb.Recovery:
+async def until_ended(
+    suite: Suite, recovery_id: str, limit_s: float, changed: Callable[[pb.Recovery], None] = lambda _: None
+) -> pb.Recovery:
     """Return a recovery after it has ended; raise `CtlError` if that takes longer than the limit."""
     still_running = (
         f"recovery {recovery_id} is still running: "
@@ -51,7 +53,9 @@ async def until_ended(suite: Suite, recovery_id: str, limit_s: float) -> pb.Reco
     try:
         with continues(still_running):
             async with asyncio.timeout(limit_s):
-                return [recovery async for recovery in follow(suite, recovery_id)][-1]
+                async for recovery in follow(suite, recovery_id):
+                    changed(recovery)
+                return recovery
     except TimeoutError:
         raise CtlError(still_running, Exit.UNAVAILABLE) from None
 
@@ -78,12 +82,17 @@ def outcome(recovery: pb.Recovery) -> Exit:
             return Exit.WRONG
 
 
-async def show_started(session: CommandSession, begun: pb.Recovery, wait_s: float | None) -> Exit:
+async def show_started(
+    session: CommandSession,
+    begun: pb.Recovery,
+    wait_s: float | None,
+    changed: Callable[[pb.Recovery], None] = lambda _: None,
+) -> Exit:
     """Show a recovery that was just started, after its end if `wait_s` sets a longest wait in seconds."""
     if wait_s is None:
         session.show(lambda: [line("recovery ", strong(begun.recovery_id), " started")], begun)
         return Exit.OK
-    ended = await until_ended(session.suite, begun.recovery_id, wait_s)
+    ended = await until_ended(session.suite, begun.recovery_id, wait_s, changed)
     session.show(lambda: recovery_lines(ended), ended)
     return outcome(ended)
 

@@ -1,4 +1,4 @@
-"""`primacy switchover`, `failover`, `recover` and `rejoin`: recoveries that an operator starts."""
+"""`primacy switchover`, `failover`, `recover`, `rejoin` and `rebuild`: recoveries that an operator starts."""
 
 from __future__ import annotations
 
@@ -211,9 +211,8 @@ async def rejoin(
 ) -> Exit:
     """Let a former primary or a lost replica replicate from the current primary again.
 
-    It is made read-only first. Transactions that only it has are never discarded if a client may have been told that
-    they were committed; for the others, see `rejoin_extra` in the policy. `primacy plan --kind rejoin` shows
-    the steps. With --wait: exit code 0 if it replicates, 1 if not.
+    It is made read-only first. If it has errant transactions, it stays detached: see `primacy rebuild`. `primacy plan
+    --kind rejoin` shows the steps. With --wait: exit code 0 if it applies the primary's transactions, 1 if not.
     """
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRejoinRequest(
@@ -222,3 +221,48 @@ async def rejoin(
     request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
     started = (await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRejoin, request))).recovery
     return await show_started(session, started, limit_s if wait else None)
+
+
+@command(timeout="10s")
+async def rebuild(
+    session: CommandSession,
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The server whose data is replaced.")],
+    cluster: Annotated[
+        str, typer.Option("--cluster", metavar="CLUSTER", help="The cluster that a blank server joins.")
+    ] = "",
+    plan: PlanOption = False,
+    expect_epoch: ExpectEpochOption = None,
+    wait: WaitOption = False,
+    wait_timeout: WaitTimeoutOption = "24h",
+    request_id: RequestIdOption = "",
+) -> Exit:
+    """Replace all data of a server with a copy, and make it a replica of the primary.
+
+    Its errant transactions are exported first; if that fails, its data is kept. The copy comes from a healthy replica,
+    or else from the primary. After an interruption, run the command again. With --wait: shows the progress; exit code 0
+    if the server replicates, 1 if not.
+    """
+    limit_s = parse_seconds(wait_timeout)
+    request = pb.StartRebuildRequest(
+        request_id=parse_request_id(request_id),
+        instance=parse_endpoint(instance),
+        requested_by=requester(),
+        cluster=cluster,
+        validate_only=plan,
+        expected_epoch=await expected_epoch(session.suite, cluster or str(parse_instance(instance)), expect_epoch),
+    )
+    answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
+    if plan:
+        session.show(lambda: plan_lines(answer.plan), answer.plan)
+        return Exit.REFUSED if answer.plan.refusal else Exit.OK
+
+    def show_progress(recovery: pb.Recovery) -> None:
+        for step in recovery.steps:
+            if (
+                step.kind == pb.STEP_KIND_COPY
+                and step.state == pb.Step.STATE_RUNNING
+                and session.output is OutputFormat.TEXT
+            ):
+                session.renderer.print([line(step.outcome or f"copying from {endpoint_text(step.source)}")])
+
+    return await show_started(session, answer.recovery, limit_s if wait else None, show_progress)

@@ -38,8 +38,10 @@ from services.shared.topology.codes import code_for
 
 _AUTOMATIC: Final = "automatic"
 """`started_by` of a recovery that no caller requested."""
-_BY_REQUEST: Final = frozenset((pb.RECOVERY_KIND_SWITCHOVER, pb.RECOVERY_KIND_REJOIN, pb.RECOVERY_KIND_FORCED_FAILOVER))
-"""Kinds that never start automatically, so they do not count for anti-flapping."""
+_NEVER_FLAPPING: Final = frozenset(
+    (pb.RECOVERY_KIND_SWITCHOVER, pb.RECOVERY_KIND_REJOIN, pb.RECOVERY_KIND_REBUILD, pb.RECOVERY_KIND_FORCED_FAILOVER)
+)
+"""Kinds that do not count for anti-flapping."""
 
 
 def recoveries_lines(recoveries: Sequence[pb.Recovery]) -> list[Line]:
@@ -123,7 +125,7 @@ def _gate(gate: pb.PassedGate) -> Line:
 def _acknowledged(recovery: pb.Recovery) -> list[Line]:
     """Return who acknowledged a recovery, or how to; nothing if it can never block another one."""
     if not recovery.HasField("acknowledgement"):
-        if recovery.kind in _BY_REQUEST and recovery.state == pb.Recovery.STATE_SUCCEEDED:
+        if recovery.kind in _NEVER_FLAPPING and recovery.state == pb.Recovery.STATE_SUCCEEDED:
             return []
         return [line(dim(f"not acknowledged: `primacy acknowledge {recovery.recovery_id} --comment …`"))]
     note = recovery.acknowledgement
@@ -182,6 +184,7 @@ _SUMMARIES: Final = {
     pb.RECOVERY_KIND_FORCED_TAKEOVER: _FAILOVER,
     pb.RECOVERY_KIND_SWITCHOVER: "switchover {failed} -> {successor}",
     pb.RECOVERY_KIND_REJOIN: "rejoin {failed} below {successor}",
+    pb.RECOVERY_KIND_REBUILD: "rebuild {failed} below {successor}",
     pb.RECOVERY_KIND_FORMER_PRIMARY: "fence {failed}, made read-only",
     pb.RECOVERY_KIND_DEAD_INTERMEDIATE: _MOVED,
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVED,

@@ -65,6 +65,8 @@ def rewind_of(
             return rewind
         if new.replicating and not old.co_primary:
             return None  # It receives the original transactions from its successor.
+        if new.read_only and not primary and has_restarted(old, new) and old.read_only:
+            return rewind if difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) else None  # It was rebuilt.
         return replace(rewind, reused=difference(new.flavor, rewind.gtid_set, new.executed_gtid_set) != rewind.gtid_set)
     except GtidFormatError:
         return old.rewind

@@ -97,7 +97,7 @@ class LostDowntimes:
                 ):
                     await self.end(instance, "it replicates again")
 
-    async def end(self, instance: InstanceKey, reason: str = "it is writable and must be made read-only") -> None:
+    async def end(self, instance: InstanceKey, reason: str = "it has returned") -> None:
         """End the downtime of one replica, if consensus responds."""
         try:
             await self._consensus.end_downtime(str(uuid.uuid4()), instance, OWNER, reason)

@@ -83,10 +83,10 @@ class ApplierCommand(Command):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttachCommand(Command):
-    """ATTACH: make a read-only server a replica of the step's source.
+    """ATTACH: make a read-only server a replica of the primary. PREPARE: check that this will be possible.
 
     Attributes:
-        replicas: Replicas of that source, whose channels may be copied.
+        replicas: Replicas of the primary, whose channels may be copied.
         remembered: The channel to copy without them.
     """
 

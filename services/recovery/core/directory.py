@@ -230,33 +230,6 @@ def deserted_primaries(
                 yield entry, member
 
 
-def waiting_formers(
-    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
-) -> Iterator[tuple[PublishedPrimary, Instance]]:
-    """Return former primaries that respond, are read-only and have no source, if the current primary is writable."""
-    for primary in primaries.values():
-        if not primary.former or not _leads(snapshot.at(primary.endpoint)):
-            continue
-        others = (former.server_uuid for former in primary.former if former.server_uuid != primary.server_uuid)
-        for instance in (server for server_uuid in others for server in _with_uuid(snapshot, server_uuid)):
-            if instance.reading.last_check_valid and instance.read_only is True and not instance.channels_in_use:
-                yield primary, instance
-
-
-def stranded_replicas(
-    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
-) -> Iterator[tuple[PublishedPrimary, Instance]]:
-    """Return replicas of a former primary that itself has no source, with the current primary.
-
-    A failover could not move them because they did not respond. They replicate without an error, but receive no changes
-    of the current primary.
-    """
-    for primary, former in waiting_formers(snapshot, primaries):
-        for replica in snapshot.direct_replicas(former.key):
-            if replica.reading.last_check_valid and replica.read_only is True and replica.replicating:
-                yield primary, replica
-
-
 def absent_formers(
     snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
 ) -> list[tuple[PublishedPrimary, Instance]]:

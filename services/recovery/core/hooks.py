@@ -52,6 +52,7 @@ class HookPoint(enum.Enum):
     POST_GRACEFUL_TAKEOVER = "post_graceful_takeover"
     POST_TAKE_PRIMARY = "post_take_primary"
     FENCE = "fence"
+    REBUILD = "rebuild"
 
     @property
     def before(self) -> bool:
@@ -220,6 +221,11 @@ class HookFacts:
     def successor(self) -> InstanceKey | None:
         return self.recovery.successor
 
+    @property
+    def donor(self) -> InstanceKey | None:
+        copy = self.recovery.last_step(StepKind.COPY)
+        return None if copy is None else copy.source
+
 
 @dataclass(frozen=True, slots=True)
 class _Fact:
@@ -282,6 +288,8 @@ _FACTS: Final = (
     _fact("SUCCESSOR_PORT", lambda f: f.successor and f.successor.port, "SUCCESSOR_PORT", "successorPort"),
     _fact("SUCCESSOR_ALIAS", lambda f: f.successor_alias or None, "SUCCESSOR_ALIAS", "successorAlias"),
     _fact("SUCCESSOR_POSITION", _position, "SUCCESSOR_BINLOG_COORDINATES", "successorBinlogCoordinates"),
+    _fact("DONOR_HOST", lambda f: f.donor and f.donor.host),
+    _fact("DONOR_PORT", lambda f: f.donor and f.donor.port),
     _fact("EPOCH", lambda f: f.recovery.epoch),
     _fact("FENCING_TOKEN", lambda f: f.recovery.fencing_token),
     _fact("LOSS", lambda f: None if f.loss is None else f.loss.state.value),

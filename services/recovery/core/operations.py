@@ -172,13 +172,11 @@ class SetReadLock(Operation, frozen=True):
 
 
 class PersistReadOnly(Operation, frozen=True):
-    """MySQL: keeps a server read-only after its next start, whatever its configuration file says, or ends that."""
-
-    persist: bool
+    """MySQL: keeps a server read-only after its next start, whatever its configuration file says."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         # PERSIST_ONLY needs more privileges.
-        return ("SET PERSIST super_read_only = ON" if self.persist else "RESET PERSIST IF EXISTS super_read_only",)
+        return ("SET PERSIST super_read_only = ON",)
 
 
 class SetSemiSync(Operation, frozen=True):
@@ -243,7 +241,7 @@ class InstallSemiSync(Operation, frozen=True):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         side = dialect.semi_sync_words[0 if self.source else 1]
-        return (f"INSTALL PLUGIN rpl_semi_sync_{side} SONAME 'semisync_{side}.so'",)
+        return InstallPlugin(f"rpl_semi_sync_{side}").sql(dialect)
 
     def apply(self, instance: Instance) -> Instance:
         return (SetSemiSync(source=False) if self.source else SetSemiSync(replica=False)).apply(instance)
@@ -537,7 +535,7 @@ class SkipEventGroup(Operation, frozen=True):
 
 
 MAX_INJECTED: Final = 200
-"""Maximum number of empty transactions in one step; beyond that, a clone is less work and gives equal data."""
+"""Maximum number of empty transactions in one step; beyond that, a rebuild is less work and gives equal data."""
 
 
 class InjectEmpty(Operation, frozen=True):
@@ -590,6 +588,22 @@ class PurgeBinaryLogs(Operation, frozen=True):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (f"PURGE BINARY LOGS TO {literal(self.oldest_kept)}",)
+
+
+PLUGIN_LIBRARIES: Final = {
+    "clone": "mysql_clone.so",
+    **{f"rpl_semi_sync_{side}": f"semisync_{side}.so" for side in ("source", "replica", "master", "slave")},
+}
+"""The plugins that may be installed."""
+
+
+class InstallPlugin(Operation, frozen=True):
+    """MySQL: loads a plugin, now and at every start."""
+
+    name: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"INSTALL PLUGIN {self.name} SONAME {literal(PLUGIN_LIBRARIES[self.name])}",)
 
 
 class Clone(Operation, frozen=True):

@@ -297,4 +297,4 @@ def attach_shown(instance: Instance, source: InstanceKey) -> Operations:
 
 def clone(donor: InstanceKey) -> Operations:
     """Return the operations of a clone. MySQL refuses it with `super_read_only`, and may restart writable after it."""
-    return PersistReadOnly(True), SetReadOnly(True, administrators=False), Clone(donor)
+    return PersistReadOnly(), SetReadOnly(True, administrators=False), Clone(donor)

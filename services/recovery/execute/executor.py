@@ -28,13 +28,13 @@ from services.recovery.core.commands import (
     VerifyCommand,
 )
 from services.recovery.core.lease import LeaseGuard
-from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.operations import sql_of
 from services.recovery.core.positions import by_position
 from services.recovery.core.situation import unreadable
-from services.recovery.execute import switchover
+from services.recovery.execute import rebuild, switchover
 from services.recovery.execute.applier import drain_relay_log
 from services.recovery.execute.change import change, read_details
 from services.recovery.execute.commits import why_no_commits
@@ -45,12 +45,14 @@ from services.recovery.execute.queries import (
     read_configuration,
     read_server,
 )
-from services.recovery.execute.rejoin import attach, clone
-from services.recovery.execute.replicas import freeze, reconnect, send_all
+from services.recovery.execute.rejoin import attach
+from services.recovery.execute.replicas import freeze, reconnect
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import StepFailed, Work, describe, what_differs
 from services.recovery.execute.waiting import TimeLimit, answered_attempt, is_back_before
+from services.recovery.export.errors import ExportFailed
+from services.recovery.export.transactions import changes_data
 from services.recovery.ports import LockOut
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import (
@@ -83,8 +85,9 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.MAKE_WRITABLE: make_writable,
     StepKind.DETACH: detach,
     StepKind.ATTACH: attach,
-    StepKind.INJECT: send_all,
-    StepKind.CLONE: clone,
+    StepKind.PREPARE: rebuild.prepare,
+    StepKind.EXPORT: rebuild.export,
+    StepKind.COPY: rebuild.clone,
     StepKind.PREFLIGHT: switchover.preflight,
     StepKind.BLOCK: switchover.block,
     StepKind.DEMOTE: switchover.demote,
@@ -95,7 +98,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
 }
 _ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2}
 _DEFAULT_ATTEMPTS: Final = 3
-_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN)
+_ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 """Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
 _ONE_ATTEMPT: Final = (StepKind.FENCE, StepKind.FREEZE)
 """Steps that all others wait for: after one timeout the recovery continues without that server."""
@@ -106,7 +109,7 @@ _HUNG_SERVER_TIMEOUT: Final = timedelta(hours=1)
 _HUNG_THREADS: Final = 8
 """Number of threads that only wait for hung servers."""
 _CLONE_THREADS: Final = 64
-"""Number of threads that only wait for clones, which take hours: no other work queues behind them."""
+"""Number of threads that wait for clones or read binary logs, for hours: no other work queues behind them."""
 _OVERFLOW_THREADS, _MAX_OVERFLOW_THREADS = 64, 256
 """Usual and maximum number of threads for the replicas of primaries that have more replicas than `server_threads`: the
 maximum is more than discovery adds in one cluster. An attacker can add hundreds that respond slowly: they must not
@@ -124,7 +127,7 @@ class MysqlExecutor:
         self._fences = TaskThreads.started(settings.fence_threads, "fences")
         self._hung = TaskThreads(_HUNG_THREADS, thread_name_prefix="hung")
         self._clones = TaskThreads(_CLONE_THREADS, thread_name_prefix="clones")
-        self._pools = {StepKind.FENCE: self._fences, StepKind.CLONE: self._clones}
+        self._pools = {StepKind.FENCE: self._fences, StepKind.EXPORT: self._clones, StepKind.COPY: self._clones}
         self._slots: dict[InstanceKey, SessionSlot] = {}
         self._idle = IdleSessions(settings.session)
         self._waiting: set[FencedSession] = set()
@@ -372,6 +375,12 @@ class MysqlExecutor:
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:
             return ServerDetails()
+        if request.kind is ChangeKind.INJECT_EMPTY:
+            scan = partial(changes_data, instance.key, request.gtid_set, self._settings.connection)
+            try:
+                return ServerDetails(changes_data=await asyncio.get_running_loop().run_in_executor(self._clones, scan))
+            except ExportFailed:
+                return ServerDetails()
         credentials = self._settings.credentials
         read = partial(read_details, credentials=credentials, request=request, instance=instance)
         return await self._ask(instance, read, otherwise=ServerDetails())

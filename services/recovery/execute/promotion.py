@@ -138,6 +138,9 @@ def make_writable(work: AnyWork) -> StepResult:
 
 def detach(work: AnyWork) -> StepResult:
     """Remove leftover replication from a new primary, or keep a lost replica from its former source."""
+    if work.command.recovery.kind.attaches:
+        work.send_all(work.command.step.operations)
+        return work.done("its channel was removed, with any delay and filters")
     is_primary = work.instance.key == work.command.recovery.successor
     return _finish_promotion(work) if is_primary else _detach(work, work.command.source)
 

@@ -286,9 +286,3 @@ def reconnect(work: AnyWork) -> StepResult:
             return work.failed(risk)
         work.send_all((operation,))
     return work.done("its IO thread was restarted")
-
-
-def send_all(work: AnyWork) -> StepResult:
-    """Send the statements of a step as planned; repeating them is harmless."""
-    work.send_all(work.command.step.operations)
-    return work.done("all statements have taken effect")

@@ -422,7 +422,11 @@ def what_differs(state: Instance, verify: VerifyCommand) -> str:
     source = verify.recovery.source_after(state.key)
     if verify.instance is not None and state.key == verify.instance.key:
         alone = all(channel.source == source for channel in state.channels)  # Only a co-primary has one.
-        return "" if state.read_only is False and alone else f"{state.key} is not writable as a primary"
+        return (
+            ""
+            if state.read_only is False and (alone or verify.recovery.kind.attaches)
+            else f"{state.key} is not writable as a primary"
+        )
     channel = channel_from(state, source) if source is not None else None
     if channel is not None and channel.replicating:
         return ""

@@ -62,7 +62,7 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
     return replace(terms, choose_target=request.choose_target, start_replication=starts)
 
 
-def precondition_from_request(request: Timed | pb.StartRejoinRequest) -> Precondition:
+def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartRebuildRequest) -> Precondition:
     epoch = request.expected_epoch if request.HasField("expected_epoch") else None
     if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.HasField("expected_target"):
         return Precondition(epoch, key_from_request(request.expected_target, "expected_target"))

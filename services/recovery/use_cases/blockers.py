@@ -12,6 +12,7 @@ from services.recovery.core.gates.gates import GATES, blocked_by, first_blocker,
 from services.recovery.core.gates.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.plan import Plan, PlanRefusal
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation
@@ -70,10 +71,14 @@ class Blockers:
         return () if finding is None else gate_states(finding, self._gate_context(finding))
 
     def waits_to_promote(self, finding: Finding) -> bool:
-        """Return whether a server would be promoted now if no other recovery of the cluster were open."""
+        """Return whether only an open recovery blocks a promotion, the connection test before one, or a reopening."""
         closed = {gate.name for gate in gate_states(finding, self._gate_context(finding)) if not gate.open}
         kind = finding.recovery
-        return kind is not None and kind.counts_as_promotion and closed == {"open_recovery"}
+        published = self._node_state.primaries.get(finding.cluster_id)
+        is_primary = published is not None and published.endpoint == finding.instance
+        # Not for commits that wait for a replica: the open recovery may be about to provide one.
+        is_urgent = is_primary and kind in (RecoveryKind.RECONNECT, RecoveryKind.READ_ONLY_PRIMARY)
+        return kind is not None and (kind.counts_as_promotion or is_urgent) and closed == {"open_recovery"}
 
     def explain(self, finding: Finding) -> BlockedFinding | None:
         """Return what blocks a finding's recovery; None: nothing does, or it needs none."""

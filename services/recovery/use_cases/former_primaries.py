@@ -28,8 +28,6 @@ from services.recovery.core.directory import (
     is_present,
     locked_out_primaries,
     returned_primaries,
-    stranded_replicas,
-    waiting_formers,
     without_writer,
 )
 from services.recovery.core.gates.earlier_recoveries import (
@@ -39,16 +37,16 @@ from services.recovery.core.gates.earlier_recoveries import (
     tried_again_at,
 )
 from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.left_behind import absence_of, ways_back
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import Plan
-from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.situation import Situation
 from services.recovery.node.node import RecoveryNode
-from services.recovery.use_cases.new_recoveries import fence_of_former, rejoin, reopening
+from services.recovery.use_cases.new_recoveries import attachment, fence_of_former, reopening
 from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
@@ -57,8 +55,8 @@ from services.shared.topology.key import InstanceKey
 
 _PAUSE: Final = timedelta(seconds=0.5)
 """Pause between two checks of a cluster without a writable primary: discovery must read changed servers first."""
-_PLAN_AGAIN: Final = timedelta(seconds=5)
-"""Pause between two plans for a server whose rejoin failed: comparing GTID sets may take long."""
+_PLAN_AGAIN: Final = timedelta(seconds=1)
+"""Pause between two plans for a server that a recovery left behind: comparing GTID sets may take long."""
 
 
 class FormerPrimaries:
@@ -75,6 +73,8 @@ class FormerPrimaries:
         self._recoveries = recoveries
         self._last_check: dict[str, datetime] = {}
         self._planned: dict[InstanceKey, datetime] = {}
+        self._attached: dict[InstanceKey, datetime | None] = {}
+        """When a server was last seen replicating from the primary; an operator may have attached it by SQL."""
 
     def reconcile(self) -> None:
         node_state, topology = self._state, self._policies.topology()
@@ -91,14 +91,15 @@ class FormerPrimaries:
         for primary, writer in deserted_primaries(topology, node_state.primaries):
             if self._is_check_due(primary) and not self._held_back(primary):
                 self._recoveries.start(primary.cluster_id, partial(self._adopt, primary, writer))
-        left_behind = stranded_replicas(topology, node_state.primaries)
-        for primary, instance in (*waiting_formers(topology, node_state.primaries), *left_behind):
-            if self._may_rejoin(primary, instance):
-                self._recoveries.start(primary.cluster_id, partial(self._rejoin, primary, instance))
+        for primary in node_state.primaries.values():
+            if node_state.records_about(primary.cluster_id, primary.endpoint):
+                self._bring_back(primary)
 
     def _reconcile_cluster(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Handle a cluster whose primary is not writable, at most once per pause."""
-        if self._state.open_record(primary.cluster_id) is not None:
+        if (record := self._state.open_record(primary.cluster_id)) is not None:
+            if record.recovery.kind.attaches and self._is_check_due(primary) and self._after_restart(primary):
+                self._recoveries.preempt(primary.cluster_id, f"{PREEMPTED_BY}{primary.endpoint}", promotes=True)
             for instance in writers:
                 if not self._is_left_alone(primary, instance):
                     self._recoveries.note_return(instance)
@@ -211,42 +212,46 @@ class FormerPrimaries:
             await self._node.side_effects.end_downtime(instance.key)
         await self._recoveries.run(fence_of_former(self._node, primary, instance))
 
-    def _may_rejoin(self, primary: PublishedPrimary, instance: Instance) -> bool:
-        """Return whether policy allows a former primary to rejoin automatically.
-
-        A failed attempt is not repeated soon, nor while the plan would be refused: each attempt fences the server,
-        which ends its sessions.
-        """
-        policy = self._policies.policy(primary.cluster_id, instance.key)
-        if not policy.rejoin_automatically:
-            return False
-        tried = (
-            record.close_time for record in self._state.records.values()
-            if record.recovery.kind is RecoveryKind.REJOIN and record.recovery.failed == instance.key
-        )  # fmt: skip
-        last = max((time for time in tried if time is not None), default=None)
-        alone = instance.downtime is not None or instance.maintenance is not None or policy.mode is not Mode.ACT
-        allowed = self._recoveries.forbids(primary.cluster_id, instance.key) is None
-        if alone or not allowed or last is None:
-            return allowed and not alone
-        return utc_now() > last + policy.block_period and self._would_rejoin(primary, instance)
-
-    def _would_rejoin(self, primary: PublishedPrimary, instance: Instance) -> bool:
-        """Return whether another attempt to rejoin would get a valid plan, as far as is known."""
-        now, last = utc_now(), self._planned.get(instance.key)
-        if last is not None and now < last + _PLAN_AGAIN:
-            return False
-        self._planned[instance.key] = now
-        policy = self._policies.planning(primary.cluster_id, automatic=True)
-        recovery = rejoin(self._node, primary, instance)
+    def _bring_back(self, primary: PublishedPrimary) -> None:
+        """Start the rejoin of a server that a recovery left behind; a rebuild takes longer, so it comes last."""
         topology = self._policies.topology()
-        rejoin_plan = plan(
-            Situation(topology, instance.key, now, policy, recovery.kind, recovery.successor, extra=recovery.extra)
-        )
-        return rejoin_plan.chosen is not None
+        if primary.cluster_id in self._recoveries.clusters or self._state.registry.recoveries_off is not None:
+            return
+        due: list[tuple[RecoveryKind, Instance]] = []
+        for server in topology.members(primary.cluster_id):
+            if not server.reading.last_check_valid or not server.read_only or server.key == primary.endpoint:
+                continue
+            if primary.endpoint in server.sources and server.replicating:
+                self._attached[server.key] = server.reading.last_seen_time
+            elif kind := self._way_back(primary, server):
+                due.append((kind, server))
+        if due:
+            kind, server = min(due, key=lambda entry: entry[0] is RecoveryKind.REBUILD)
+            self._recoveries.start(primary.cluster_id, partial(self._attach, kind, primary, server))
 
-    async def _rejoin(self, primary: PublishedPrimary, instance: Instance) -> None:
-        await self._recoveries.run(rejoin(self._node, primary, instance))
+    def _way_back(self, primary: PublishedPrimary, server: Instance) -> RecoveryKind | None:
+        """Return the recovery that policy allows and that would not be refused: each attempt ends sessions."""
+        now, planned_time = utc_now(), self._planned.get(server.key)
+        policy = self._policies.policy(primary.cluster_id, server.key)
+        is_too_soon = planned_time is not None and planned_time <= now < planned_time + _PLAN_AGAIN
+        if is_too_soon or not policy.rejoin_automatically or self._is_left_alone(primary, server):
+            return None
+        self._planned[server.key] = now
+        absence = absence_of(server.key, self._state.records_about(primary.cluster_id, server.key))
+        attached_time, left_time = self._attached.get(server.key), absence[-1].close_time if absence else None
+        if attached_time and left_time and attached_time > left_time:
+            return None
+        for kind in ways_back(server, primary.endpoint, absence, now):
+            situation = replace(self._node.situation(server.key, automatic=True), kind=kind, target=primary.endpoint)
+            is_allowed = kind is RecoveryKind.REJOIN or policy.rebuild_automatically
+            if is_allowed and plan(situation, self._recoveries.side_effects(primary.cluster_id, server.key)).chosen:
+                return kind
+        return None
+
+    async def _attach(self, kind: RecoveryKind, primary: PublishedPrimary, server: Instance) -> None:
+        if in_our_downtime(server):  # Consensus refuses automatic recoveries during a downtime.
+            await self._node.side_effects.end_downtime(server.key)
+        await self._recoveries.run(replace(attachment(self._node, kind, primary, server), expected_epoch=primary.epoch))
 
 
 log = logging.getLogger(__name__)

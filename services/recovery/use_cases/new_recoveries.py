@@ -90,12 +90,19 @@ def fence_of_former(node: RecoveryNode, primary: PublishedPrimary, former: Insta
     )
 
 
-def rejoin(
-    node: RecoveryNode, primary: PublishedPrimary, former: Instance, recovery_id: str = "", started_by: str = AUTOMATIC
+def attachment(
+    node: RecoveryNode,
+    kind: RecoveryKind,
+    primary: PublishedPrimary,
+    former: Instance,
+    *,
+    recovery_id: str = "",
+    started_by: str = AUTOMATIC,
 ) -> Recovery:
+    """Return a new rejoin or rebuild."""
     fence, extra = fence_of_former(node, primary, former), _known_errant(node, former)
     identified = replace(fence, recovery_id=recovery_id or fence.recovery_id)
-    return replace(identified, kind=RecoveryKind.REJOIN, started_by=started_by, extra=extra)
+    return replace(identified, kind=kind, started_by=started_by, extra=extra)
 
 
 def reopening(node: RecoveryNode, primary: PublishedPrimary) -> Recovery:
@@ -159,9 +166,13 @@ def _acknowledged_until_replaced(node: RecoveryNode, former: Instance) -> Loss:
 
 
 def _records_of(node: RecoveryNode, former: Instance) -> list[Record]:
-    return [
+    """Return the records of a server since it was last attached: earlier ones do not describe its transactions."""
+    records = [
         record for record in node.state.records.values() if record.recovery.failed_server_uuid == former.server_uuid
     ]
+    attached = (record for record in records if record.recovery.kind.attaches and record.recovery.state.promoted)
+    since = max((record.close_time for record in attached if record.close_time), default=None)
+    return [record for record in records if since is None or record.close_time is None or record.close_time > since]
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:

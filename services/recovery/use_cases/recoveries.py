@@ -20,7 +20,7 @@ from services.recovery.core.gates.registry_gates import policy_lines
 from services.recovery.core.hooks import HookPoint
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
-from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery, Terms
+from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.procedures.machine import Actions, RecoveryMachine, SideEffects
 from services.recovery.core.trace import trace_ids
@@ -52,6 +52,8 @@ _SHORT_REST_S: Final = 0.2
 """Pause on a cluster after its recovery was refused or lost its lease."""
 _LONG_REST_S: Final = 5.0
 """Pause after a permanent refusal, such as a downtime, or after an internal error."""
+
+_PREEMPTION_S: Final = 5.0
 
 Work = Callable[[], Awaitable[None]]
 
@@ -159,6 +161,8 @@ class Recoveries:
 
         if recovery.cluster_id in self._reconciling:  # It is short, and the caller could not have known about it.
             await asyncio.wait([self._working[recovery.cluster_id]], timeout=_RECONCILE_S)
+        if recovery.kind.begins_with_freeze:
+            await self._end_attachment(recovery)
         if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
             other = self._node.state.open_record(recovery.cluster_id)
             raise RecoveryOpen(recovery.cluster_id, other.recovery.recovery_id if other else "about to be registered")
@@ -167,6 +171,13 @@ class Recoveries:
         except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
+
+    async def _end_attachment(self, failover: Recovery) -> None:
+        """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""
+        record, task = self._node.state.open_record(failover.cluster_id), self._working.get(failover.cluster_id)
+        if record is not None and task is not None and record.recovery.kind.attaches:
+            self.preempt(failover.cluster_id, f"{PREEMPTED_BY}{failover.failed}", promotes=True)
+            await asyncio.wait([task], timeout=_PREEMPTION_S)
 
     async def run(
         self, recovery: Recovery, block_period: timedelta = NO_BLOCK, registered: asyncio.Future[Recovery] | None = None
@@ -257,11 +268,11 @@ class Recoveries:
 
         Args:
             by: The more urgent recovery, as text.
-            promotes: A dead primary must be replaced, so a rejoin is cancelled too: it may copy data for hours.
+            promotes: Writes depend on it, so a rejoin or a rebuild is cancelled too: a copy may take hours.
                 Otherwise only topology changes are cancelled.
         """
         for runner in self._running.values():
-            gives_way = runner.recovery.change is not None or (promotes and runner.recovery.kind is RecoveryKind.REJOIN)
+            gives_way = runner.recovery.change is not None or (promotes and runner.recovery.kind.attaches)
             gives_way |= promotes and runner.recovery.kind is RecoveryKind.RECONCILE
             if runner.recovery.cluster_id == cluster_id and gives_way:
                 runner.preempt(by)

@@ -18,10 +18,19 @@ from dataclasses import replace
 
 from services.recovery.core.change.change_context import ChangeContext, affected
 from services.recovery.core.change.planning import plan_change
+from services.recovery.core.change.server_changes import transactions_to_inject
 from services.recovery.core.directory import primary_to_replace, why_superseded
 from services.recovery.core.durability import why_unattainable
 from services.recovery.core.gates.registry_gates import end_of_maintenance
-from services.recovery.core.model.change import ChangePlan, ChangeRefused, ChangeRequest, InMaintenance
+from services.recovery.core.left_behind import absence_of, unfinished_copy
+from services.recovery.core.model.change import (
+    ChangeKind,
+    ChangePlan,
+    ChangeRefused,
+    ChangeRequest,
+    InMaintenance,
+    Refused,
+)
 from services.recovery.core.model.errors import (
     LeaseLost,
     NoActionableFinding,
@@ -41,7 +50,12 @@ from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation, dead_between, descendants_below
 from services.recovery.node.current_readings import members_around, with_configuration
 from services.recovery.node.node import RecoveryNode
-from services.recovery.use_cases.new_recoveries import recovery_of_finding, rejoin, requested_change, requested_recovery
+from services.recovery.use_cases.new_recoveries import (
+    attachment,
+    recovery_of_finding,
+    requested_change,
+    requested_recovery,
+)
 from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.items import Scope, author
 from services.shared.registry.policy import Durability
@@ -174,15 +188,64 @@ class Requests:
         server = self._instance(instance)
         primary = self._state.primaries.get(server.cluster_id)
         planned = await self.plan(server.key, RecoveryKind.REJOIN)
+        running = self._state.open_record(server.cluster_id)
+        if running is not None and (running.recovery.kind, running.recovery.failed) == (planned.kind, server.key):
+            return running.recovery
         # Errant transactions can be classified only after it is read-only, so the recovery decides about them.
         if primary is None or planned.refusal not in (None, PlanRefusal.QUARANTINED):
             raise PlanRefused(
                 str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
             )
-        return await self._start(rejoin(self._node, primary, server, request_id, requested_by), epoch)
+        recovery = attachment(
+            self._node, planned.kind, primary, server, recovery_id=request_id, started_by=requested_by
+        )
+        return await self._start(recovery, epoch)
 
-    async def _plan_rejoin(self, situation: Situation, target: InstanceKey | None) -> Plan:
-        """Plan a rejoin to the primary in the directory, which is read again with its replicas."""
+    async def start_rebuild(
+        self,
+        instance: InstanceKey,
+        cluster: str,
+        request_id: str,
+        requested_by: str,
+        expected: Precondition = UNCONDITIONAL,
+    ) -> Recovery:
+        """Replace the data of a server, and attach it in a cluster (empty: its own); return the registered recovery."""
+        known = self._state.records.get(request_id) if request_id else None
+        if known is not None:
+            return known.recovery
+        self._node.require_may_act()
+        epoch = self._require_epoch(cluster or str(instance), expected.epoch)
+        server, planned = self._instance(instance), await self.plan_rebuild(instance, cluster)
+        if planned.refusal is not None:
+            raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
+        self._policies.require(server.cluster_id, server.key)
+        if server.maintenance is not None and server.maintenance.owner != requested_by:
+            raise InMaintenance(str(server.key), server.maintenance.owner, server.maintenance.reason)
+        primary = self._state.primaries[self._state.cluster_of(cluster) or server.cluster_id]
+        recovery = attachment(
+            self._node, planned.kind, primary, server, recovery_id=request_id, started_by=requested_by
+        )
+        return await self._start(recovery, epoch)
+
+    async def plan_rebuild(self, instance: InstanceKey, cluster: str) -> Plan:
+        """Return the plan that `start_rebuild` would use; changes nothing."""
+        own = self._instance(instance).cluster_id
+        cluster_id = self._state.cluster_of(cluster) or own
+        if cluster_id != own and own in self._state.primaries:
+            raise PlanRefused(str(instance), PlanRefusal.VETO, f"{instance} belongs to another cluster than {cluster}")
+        primary = self._state.primaries.get(cluster_id)
+        return await self.plan(instance, RecoveryKind.REBUILD, primary.endpoint if primary else None)
+
+    async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
+        """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""
+        server = situation.failed
+        copy = unfinished_copy(absence_of(server, self._state.records_about(situation.cluster_id, server)))
+        if situation.kind is RecoveryKind.REJOIN and copy is not None and copy.acknowledgement is None:
+            reason = (
+                f"a copy to {server} was not completed: `primacy rebuild {server}`; if it was restored since,"
+                f" `primacy acknowledge {copy.recovery.recovery_id} --comment WHY` allows the rejoin"
+            )
+            return refused(situation, (), PlanRefusal.VETO, reason)
         listed = self._state.primaries.get(situation.cluster_id)
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
         snapshot = situation.snapshot
@@ -196,9 +259,7 @@ class Requests:
             (record for record in records if record.recovery.extra), key=lambda record: record.log_index, default=None
         )
         extra = newest.recovery.extra if newest is not None else None
-        return self._dry_run(
-            replace(situation, kind=RecoveryKind.REJOIN, snapshot=snapshot, target=present, extra=extra)
-        )
+        return self._dry_run(replace(situation, snapshot=snapshot, target=present, extra=extra))
 
     def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
         """Return the primary of a cluster, given its ID, its alias or a member."""
@@ -235,7 +296,7 @@ class Requests:
         if superseded:
             raise NoActionableFinding(str(failed), superseded)
         record = self._state.open_record(finding.cluster_id)
-        if record is not None:
+        if record is not None and not record.recovery.kind.attaches:
             raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
         planned = plan(replace(self._node.situation(failed), kind=finding.recovery))
         if planned.chosen is None:
@@ -268,8 +329,8 @@ class Requests:
         """
         target = self._known_as(target)
         situation = replace(await self._refresh(self._instance(failed)), target=target, any_target=True)
-        if kind is RecoveryKind.REJOIN:
-            return await self._plan_rejoin(situation, target)
+        if kind is not None and kind.attaches:
+            return await self._plan_attachment(replace(situation, kind=kind), target)
         return self._dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
 
     async def plan_durability(self, primary: InstanceKey, durability: Durability | None) -> Plan:
@@ -323,6 +384,11 @@ class Requests:
         for group in affected(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))
             context = replace(context, snapshot=context.snapshot.with_instances(read))
+        if request.kind is ChangeKind.INJECT_EMPTY:
+            try:
+                request = replace(request, gtid_set=str(transactions_to_inject(context)))
+            except Refused:
+                return plan_change(context)
         details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
         return plan_change(replace(context, details=details))
 

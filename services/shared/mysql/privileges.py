@@ -27,7 +27,7 @@ class Task(Enum):
     MOVE_EVENTS = "run the old primary's scheduled events on the new one"
     INJECT_TAGGED = "inject empty transactions whose GTIDs have a tag"
     PURGE = "purge binary logs"
-    CLONE = "copy a server in a rejoin"
+    CLONE = "copy a server in a rebuild"
 
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)

@@ -59,14 +59,6 @@ class WithoutObservers(enum.Enum):
     ACT = "act"
 
 
-class RejoinExtra(enum.Enum):
-    """What to do with transactions that only a former primary has and that were never acknowledged."""
-
-    QUARANTINE = "quarantine"
-    INJECT_EMPTY = "inject_empty"
-    CLONE = "clone"
-
-
 def _field(default: Any, summary: str, option: str = "") -> Any:
     """Declare a field with the help of its command-line option, and the option's name if that differs."""
     return field(default=default, metadata={"summary": summary, "option": option})
@@ -107,8 +99,9 @@ class Policy:
     lost_downtime: timedelta = _field(timedelta(days=365), "Downtime of replicas that a failover lost.")
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
-    rejoin_automatically: bool = _field(False, "Let former primaries rejoin if nothing is lost by it.")
-    rejoin_extra: RejoinExtra = _field(RejoinExtra.QUARANTINE, "What a rejoin does with unacknowledged transactions.")
+    rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
+    rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
+    rebuild_by_hook: bool = _field(False, "Copy with the rebuild hook instead of MySQL's clone plugin.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
 

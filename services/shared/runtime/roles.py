@@ -60,7 +60,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.RecoveryService": {
         _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts GetPolicy GetEpoch",
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
-        _A: "SetPolicy",
+        _A: "StartRebuild SetPolicy",
     },
     "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth GetNodeReport"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},

@@ -98,13 +98,12 @@ async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_l
 
             await eventually(fenced, within=30, retry_on=pymysql.err.MySQLError, message=suite.logs)
 
-            async def told() -> bool:
-                found = await suite.node(2).recoveries()
-                return (
-                    found[0].kind == pb.RECOVERY_KIND_FORMER_PRIMARY and found[0].state == pb.Recovery.STATE_SUCCEEDED
-                )
+            async def was_fenced_and_has_rejoined() -> bool:
+                recoveries = await suite.node(2).recoveries()
+                kinds = [recovery.kind for recovery in recoveries if recovery.state == pb.Recovery.STATE_SUCCEEDED]
+                return kinds[:2] == [pb.RECOVERY_KIND_REJOIN, pb.RECOVERY_KIND_FORMER_PRIMARY]
 
-            await eventually(told, within=10, message=suite.logs)
+            await eventually(was_fenced_and_has_rejoined, within=30, message=suite.logs)
 
 
 async def a_follower_names_the_leader(suite: Suite, failed: LabInstance) -> bool:

@@ -5,24 +5,14 @@ from __future__ import annotations
 import asyncio
 import uuid
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.model.plan import (
-    AcknowledgedState,
-    AcknowledgedTransactions,
-    ExtraTransactions,
-    Loss,
-    LossState,
-)
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.plan.returned_server import OWNER, REASON
-from services.recovery.core.policy import PlanningPolicy
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.privileges import Task
-from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
 from tests.support.eventually import eventually
@@ -30,8 +20,6 @@ from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.replication import has_unapplied
 from tests.support.outcome import source_of
 from tests.support.recovery.lab_world import LabWorld, key_of, new_recovery, snapshot_of, told
-
-NOTHING_TOLD = AcknowledgedTransactions(AcknowledgedState.UNKNOWN)
 
 
 async def insert(instance: LabInstance, number: int) -> None:
@@ -110,7 +98,7 @@ COPIES = ("--plugin-load-add=mysql_clone.so", "--rpl-semi-sync-source-timeout=60
 
 
 @pytest.mark.mysql
-async def test_former_primary_rejoins_attached_with_empty_transactions_and_as_a_copy() -> None:
+async def test_former_primary_rejoins_only_if_its_data_fits_and_is_rebuilt_otherwise() -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", semi_sync=True, options=COPIES)
         p, r1, r2 = fleet
@@ -127,42 +115,32 @@ async def test_former_primary_rejoins_attached_with_empty_transactions_and_as_a_
             await p.start()
             await insert(r1, 2)
 
-            attached = await rejoin(node_state, p, r1, RejoinExtra.QUARANTINE)
+            attached = await rejoin(node_state, p, r1)
             assert attached.state is RecoveryState.SUCCEEDED, (attached.error, attached.steps)
             await eventually(lambda: has(p, 1, 2), within=10)
             assert await p.variable("super_read_only") == "ON"
 
+            await p.execute("STOP REPLICA", "SET GLOBAL super_read_only = OFF")
+            await p.execute("SET SESSION sql_log_bin = 0", "INSERT INTO app.writes (id) VALUES (3)")
+            await insert(r1, 3)
+            stopped = await rejoin(node_state, p, r1)
+            assert stopped.state is RecoveryState.FAILED
+            assert "1062" in stopped.error
+
             await write_apart(p, 50)
-            kept = await rejoin(
-                node_state, p, r1, RejoinExtra.CLONE, AcknowledgedTransactions(AcknowledgedState.UNKNOWN)
-            )
+            kept = await rejoin(node_state, p, r1)
             assert kept.state is RecoveryState.FAILED
             assert kept.extra is not None
             assert kept.extra.unknown.startswith(p.server_uuid)
-            assert await has(p, 1, 2, 50), "nothing is given up that somebody may miss"
+            assert await has(p, 1, 2, 3, 50), "nothing is given up that somebody may miss"
 
-            # Later it looks as if it could have given up waiting; what was found when it was fenced still holds.
-            never = ExtraTransactions(never_acknowledged=kept.extra.unknown)
-            late = replace(await bound(r1), until_time=datetime.now(UTC))
-            injected = await rejoin(node_state, p, r1, RejoinExtra.INJECT_EMPTY, late, never)
-            assert injected.state is RecoveryState.SUCCEEDED, (injected.error, injected.steps)
-            assert injected.extra is not None
-            assert injected.extra.never_acknowledged == kept.extra.unknown
-            await insert(r1, 3)
-            await eventually(lambda: has(p, 1, 2, 3, 50), within=10)
-            apart, common = kept.extra.unknown, await r1.variable("gtid_executed")
-            assert MysqlGtidSet.parse(apart) <= MysqlGtidSet.parse(common)
-
-            await write_apart(p, 60)
-            await fleet.permit(Task.CLONE)
             restarting = asyncio.create_task(restart_when_ended(p))
-            copied = await rejoin(node_state, p, r1, RejoinExtra.CLONE, await bound(r1))
+            copied = await rejoin(node_state, p, r1, RecoveryKind.REBUILD)
             assert copied.state is RecoveryState.SUCCEEDED, (copied.error, copied.steps)
             await restarting
             assert await has(p, 1, 2, 3)
             await insert(r1, 4)
             await eventually(lambda: has(p, 1, 2, 3, 4), within=10)
-            assert await p.query("SELECT * FROM performance_schema.persisted_variables") in ([], ())
             assert await has(r2, 1, 2, 3, 4)
         finally:
             node_state.executor.stop()
@@ -178,7 +156,7 @@ async def test_replica_that_still_replicates_from_elsewhere_rejoins_within_the_h
         try:
             await insert(p, 1)
             await fleet.caught_up()
-            rejoined = await rejoin(node_state, r2, p, RejoinExtra.QUARANTINE)
+            rejoined = await rejoin(node_state, r2, p)
             assert rejoined.state is RecoveryState.SUCCEEDED, (rejoined.error, rejoined.steps)
             assert await source_of(r2) == p.endpoint
             await insert(p, 2)
@@ -188,30 +166,16 @@ async def test_replica_that_still_replicates_from_elsewhere_rejoins_within_the_h
 
 
 async def rejoin(
-    node_state: LabWorld,
-    former: LabInstance,
-    present: LabInstance,
-    extra: RejoinExtra,
-    told: AcknowledgedTransactions = NOTHING_TOLD,
-    before: ExtraTransactions | None = None,
+    node_state: LabWorld, former: LabInstance, present: LabInstance, kind: RecoveryKind = RecoveryKind.REJOIN
 ) -> Recovery:
-    """Let a former primary rejoin, with what its failover had found of what it acknowledged, and an earlier look."""
     await node_state.look()
     recovery = replace(
-        new_recovery(key_of(former), 7, RecoveryKind.REJOIN),
+        new_recovery(key_of(former), 7, kind),
         recovery_id=str(uuid.uuid4()),
         started_by="ada",
         successor=key_of(present),
-        loss=Loss(LossState.UNKNOWN, acknowledged=told),
-        extra=before,
     )
-    return await node_state.execute(recovery, PlanningPolicy(rejoin_extra=extra))
-
-
-async def bound(present: LabInstance) -> AcknowledgedTransactions:
-    """Return that nothing was acknowledged which the current primary lacks."""
-    executed = (await present.variable("gtid_executed")).replace("\n", "")
-    return AcknowledgedTransactions(AcknowledgedState.BOUNDED, executed, None, datetime.now(UTC) + timedelta(seconds=5))
+    return await node_state.execute(recovery)
 
 
 async def write_apart(former: LabInstance, number: int) -> None:
@@ -229,3 +193,4 @@ async def restart_when_ended(instance: LabInstance) -> None:
 
     await eventually(ended, within=60)
     await instance.start()
+    assert await instance.variable("super_read_only") == "ON", "its option file says otherwise"

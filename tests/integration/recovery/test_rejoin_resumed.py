@@ -5,21 +5,16 @@ from __future__ import annotations
 import itertools
 import uuid
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import PlanningPolicy
-from services.shared.registry.policy import RejoinExtra
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import is_replicating
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, snapshot_of
 
-POLICY = PlanningPolicy(rejoin_extra=RejoinExtra.INJECT_EMPTY)
 ATTACHING = (StepKind.FENCE, StepKind.VERIFY, StepKind.ATTACH)
 
 
@@ -35,11 +30,6 @@ async def test_next_leader_finishes_a_rejoin_from_before_and_after_every_step(fl
             for boundary, after in itertools.product(ATTACHING, (False, True)):
                 await part(former, flavor)
                 await finishes(node_state, former, present, boundary, after=after, number=next(numbers))
-            if flavor is Flavor.MYSQL:  # Nobody writes empty transactions for MariaDB.
-                for number, after in ((1001, False), (1002, True)):
-                    await part(former, flavor)
-                    await insert(former, number)
-                    await finishes(node_state, former, present, StepKind.INJECT, after=after, number=next(numbers))
         finally:
             node_state.executor.stop()
 
@@ -78,14 +68,5 @@ async def rejoined_by_two(
         recovery_id=str(uuid.uuid4()),
         started_by="ada",
         successor=key_of(present),
-        loss=Loss(LossState.UNKNOWN, acknowledged=await bound(present)),
     )
-    return await node_state.execute_by_two(recovery, boundary, after=after, policy=POLICY)
-
-
-async def bound(present: LabInstance) -> AcknowledgedTransactions:
-    """Return that nothing was acknowledged which the current primary lacks."""
-    if present.flavor is not Flavor.MYSQL:
-        return AcknowledgedTransactions(AcknowledgedState.UNKNOWN)
-    executed = (await present.variable("gtid_executed")).replace("\n", "")
-    return AcknowledgedTransactions(AcknowledgedState.BOUNDED, executed, None, datetime.now(UTC) + timedelta(seconds=5))
+    return await node_state.execute_by_two(recovery, boundary, after=after)

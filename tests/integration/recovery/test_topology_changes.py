@@ -85,6 +85,9 @@ async def _errant(node_state: ChangeWorld, replica: LabInstance, target: LabInst
     plan = await node_state.plan(ChangeKind.RELOCATE, replica, target)
     assert refused(plan) is ChangeRefusal.ERRANT_GTID
     assert f"{replica.server_uuid}:1" in plan.refusal_reason
+    assert ":1 changed data" in (await node_state.plan(ChangeKind.INJECT_EMPTY, replica)).refusal_reason
+    assert done(await node_state.change(ChangeKind.INJECT_EMPTY, replica, force=True))
+    await replica.execute("FLUSH PRIVILEGES")
     assert done(await node_state.change(ChangeKind.INJECT_EMPTY, replica))
     assert f"{replica.server_uuid}:1" in await p.variable("gtid_executed")
     assert refused(await node_state.plan(ChangeKind.INJECT_EMPTY, replica)) is ChangeRefusal.NOTHING_TO_DO

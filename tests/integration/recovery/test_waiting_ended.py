@@ -13,11 +13,9 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.runner import RecoveryRunner
 from services.shared.mysql.privileges import Task
-from services.shared.registry.policy import RejoinExtra
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
 from tests.support.lab.replication import hold_rows, is_replicating
@@ -112,25 +110,24 @@ async def cancelled_while_it_copies(node_state: LabWorld, fleet: Fleet) -> None:
         AcknowledgedState.BOUNDED, told, None, datetime.now(UTC) + timedelta(seconds=5)
     )
     recovery = replace(
-        new_recovery(key_of(p), 7, RecoveryKind.REJOIN),
+        new_recovery(key_of(p), 7, RecoveryKind.REBUILD),
         recovery_id=str(uuid.uuid4()),
         started_by="ada",
         successor=key_of(r1),
         loss=Loss(LossState.UNKNOWN, acknowledged=acknowledged),
     )
-    policy = PlanningPolicy(rejoin_extra=RejoinExtra.CLONE)
-    run = node_state.run(RecoveryMachine(recovery, policy=policy), FakeLease(7))
-    going = await begun(node_state, run, StepKind.CLONE)
+    run = node_state.run(RecoveryMachine(recovery), FakeLease(7))
+    going = await begun(node_state, run, StepKind.COPY)
     await eventually(lambda: node_state.executor.running(key_of(p)).startswith("CLONE"), within=20)
     async with asyncio.timeout(30):
         await run.cancel("ada: not now")
         await going
     ended = run.recovery
     assert ended.state is RecoveryState.CANCELLED, ended
-    clone = ended.last_step(StepKind.CLONE)
+    clone = ended.last_step(StepKind.COPY)
     assert clone is not None
     assert clone.state is StepState.FAILED
     print(clone.error, clone.remaining_statements)
-    assert f"`primacy rejoin {p.endpoint}` copies it again" in ended.error
+    assert f"`primacy rebuild {p.endpoint}` copies it again" in ended.error
     assert await is_writable(r1)
     assert ended.last_step(StepKind.ATTACH) is None

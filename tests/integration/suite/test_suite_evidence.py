@@ -58,6 +58,7 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
         (problem,) = (advice.problem for advice in report.advice if advice.check == "unfenced-accounts")
         assert problem == "read_only does not apply to root@%"
 
+        await suite.set_policy(rejoin_automatically=False)
         p.kill()
         failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         # Uptime has whole seconds: after a faster restart it may count as the same process, which is always fenced.

@@ -245,7 +245,6 @@ async def test_lost_replica_is_kept_apart_and_former_primaries_rejoin_or_stay_ap
     }
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
         await suite.settled(fleet)
-        await suite.set_policy(rejoin_automatically=True)
         first = await replica_that_has_most_is_lost(suite, fleet)
         await former_primary_with_more_stays_apart(suite, fleet)
         second = await former_primary_with_nothing_of_its_own_rejoins(suite, fleet, first)
@@ -290,6 +289,8 @@ async def former_primary_with_more_stays_apart(suite: Suite, fleet: Fleet) -> No
     former = await closed(suite, pb.RECOVERY_KIND_FORMER_PRIMARY, p)
     assert former.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(former)
     assert former.loss.gtid_set.startswith(p.server_uuid)
+    request = pb.StartRejoinRequest(instance=topology_pb2.Endpoint(host=p.host, port=p.port), requested_by="ada")
+    await suite.node(1).recovery.StartRejoin(request, timeout=10)
     apart = await closed(suite, pb.RECOVERY_KIND_REJOIN, p)
     assert apart.state == pb.Recovery.STATE_FAILED, MessageToJson(apart)
     assert former.loss.gtid_set in (apart.extra.possibly_acknowledged, apart.extra.unknown), MessageToJson(apart)

@@ -51,6 +51,11 @@ class ServerProcess:
         """Whether it has not ended; a stopped process runs in this sense."""
         return self._process.poll() is None
 
+    @property
+    def exit_code(self) -> int | None:
+        """None while it runs."""
+        return self._process.poll()
+
     def signal(self, number: signal.Signals) -> int:
         """Send a signal; return the monotonic clock in nanoseconds right before. An ended process ignores it.
 

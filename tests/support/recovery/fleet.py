@@ -124,7 +124,10 @@ class FakeFleet:
             case StepKind.MAKE_READ_ONLY:
                 self._change(key, read_only=True, super_read_only=True)
                 return StepResult(number, StepState.DONE)
-            case StepKind.LOCK_OUT:
+            case StepKind.COPY:
+                self._change(key, executed_gtid_set=self.servers[command.successor].executed_gtid_set)
+                return StepResult(number, StepState.DONE)
+            case StepKind.LOCK_OUT | StepKind.PREPARE | StepKind.EXPORT:
                 return StepResult(number, StepState.DONE)
             case StepKind.RECONNECT:
                 self._thread(key, io_state=ThreadState.CONNECTING)

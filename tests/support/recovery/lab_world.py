@@ -66,7 +66,13 @@ def executor_for(
     connection = ConnectionSettings(account.user, account.password)
     replication = fleet.credentials.replication
     credentials = credentials or Credentials(account=ReplicationAccount(replication.user, replication.password))
-    settings = ExecutorSettings(connection, limits or StepLimits(), credentials=credentials, servers=known)
+    settings = ExecutorSettings(
+        connection,
+        limits or StepLimits(),
+        credentials=credentials,
+        servers=known,
+        export_dir=fleet.primary.directory / "exports",
+    )
     return MysqlExecutor(settings)
 
 

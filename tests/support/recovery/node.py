@@ -15,6 +15,7 @@ from services.recovery.app import RecoveryApp
 from services.recovery.core.hooks import HookCall, HookOutcome
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import InterruptedStep, Record, Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.node.state import NodeState
 from services.recovery.ports import SideEffectHandlers
@@ -26,7 +27,7 @@ from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.machine_journal import MachineJournal
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
-from tests.support.recovery.topologies import CLUSTER, P, primary, replica
+from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, replica
 from tests.support.registry_items import registry_after
 
 FINDING: Final = Finding(CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True)
@@ -151,3 +152,11 @@ async def quiet(node: Node) -> None:
     for _ in range(50):
         node.app.consider()
         await asyncio.sleep(0)
+
+
+def past_failover() -> Record:
+    """Return the record of a failover from `p` to `a`, two days before the readings of the test topologies."""
+    failover = Recovery(
+        "past", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, state=RecoveryState.SUCCEEDED, successor=key("a"), epoch=2
+    )
+    return Record(failover, open=False, fencing_token=7, log_index=1, close_time=NOW - timedelta(days=2))

@@ -7,20 +7,24 @@ import contextlib
 import os
 import shlex
 import signal
+import socket
 import ssl
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
-from tests.support.lab import Account, parse_topology
+from tests.support.lab import Account, Flavor, parse_topology
+from tests.support.lab.accounts import rebuild_grants
 from tests.support.lab.directory import RunDirectory, sweep
 from tests.support.lab.distribution import find_distribution
 from tests.support.lab.errors import MissingPrerequisite
 from tests.support.lab.template import find_template
 from tests.support.lab.topology import InstanceSpec
+from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy
 from tests.support.sites.disk import Disk
 from tests.support.sites.network import SITES, Host, Network, address
@@ -94,7 +98,7 @@ class Sites:
     async def install(self) -> None:
         await self._create_secrets()
         primary = await self._start_cluster()
-        self._start_nodes(primary)
+        self._start_nodes(primary, await self._serve_rebuild_hook())
         await eventually(self.is_monitored, within=_START_S, retry_on=NodeUnavailable, message=self._log_tails)
         await self.require(f"name set {primary} {CLUSTER}")
         for site in SITES:
@@ -170,6 +174,10 @@ class Sites:
         if self.layout.privileged_clients:
             grant = f"GRANT ALL ON *.* TO {self.credentials.app.user}"
             await server.sql("SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", grant)
+        if self.layout.rebuilds and not server.mariadb:
+            await server.sql(
+                "SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", *rebuild_grants(self.credentials)
+            )
         await server.set_read_only()
         return server
 
@@ -230,12 +238,31 @@ class Sites:
             server.disk.sync()
         return primary
 
-    def _start_nodes(self, seed: Server) -> None:
+    async def _serve_rebuild_hook(self) -> dict[str, str]:
+        """Serve the hook for MariaDB on the workstation; return the settings with which nodes call it."""
+        if not self.layout.rebuilds or self.layout.flavor is not Flavor.MARIADB:
+            return {}
+
+        def host_at(endpoint: str) -> DatabaseHost:
+            server = self.server(endpoint)
+            return DatabaseHost(
+                server.disk.path / "data", server.root, server.kill, partial(server.start, "--read-only")
+            )
+
+        with self._workstation.entered():
+            listener = socket.create_server((_WORKSTATION, 0))
+        file = self._etc / "hooks.json"
+        file.touch(mode=0o640)
+        os.chown(file, -1, SERVICE_USER)
+        file.write_text(await self._cleanup.enter_async_context(rebuild_hook(listener, host_at)))
+        return {"PRIMACY_RECOVERY_HOOKS_FILE": str(file)}
+
+    def _start_nodes(self, seed: Server, settings: dict[str, str]) -> None:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.load_verify_locations(self._etc / "ca.pem")
         tls.load_cert_chain(self._etc / "ann.pem", self._etc / "ann.key")
         for site in SITES:
-            environment = node_environment(site, self._etc, self.credentials, seed.endpoint)
+            environment = node_environment(site, self._etc, self.credentials, seed.endpoint) | settings
             host = self.network.add_host(node_address(site))
             node = Node(site, host, self.directory / site, environment, Api(self._workstation, site, tls))
             self.nodes.append(node)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
+import os
 import signal
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -27,6 +28,8 @@ from tests.support.sites.network import Host
 PORT: Final = 3306
 SQL_ERRORS: Final = (pymysql.err.MySQLError, OSError)
 
+_RESTART_EXIT: Final = 16
+"""The exit code with which MySQL asks its supervisor for a restart."""
 _A_DAY_MS: Final = 86_400_000
 
 
@@ -55,6 +58,7 @@ class Layout:
         stock_channels: Heartbeat, timeout and retry interval of replication are the server's defaults, not 1 to 2 s.
         privileged_clients: The account of the applications has `ALL ON *.*`.
         co_primary: Replica from which the primary replicates as well; empty = none.
+        rebuilds: `primacy rebuild` works: MySQL has the grants for a clone, and MariaDB a hook.
     """
 
     name: str
@@ -66,6 +70,7 @@ class Layout:
     sync_binlog: int = 1
     privileged_clients: bool = False
     co_primary: str = ""
+    rebuilds: bool = True
 
 
 def connect(client: Host, address: str, account: Account, timeout_s: float) -> pymysql.Connection[DictCursor]:
@@ -98,6 +103,7 @@ class Server:
     root: Account
     certificates: Path
     _process: ServerProcess | None = None
+    _supervisor: asyncio.Task[None] | None = None
 
     def __repr__(self) -> str:
         return self.endpoint
@@ -114,7 +120,7 @@ class Server:
     def mariadb(self) -> bool:
         return self.layout.flavor is Flavor.MARIADB
 
-    async def start(self) -> None:
+    async def start(self, *further_options: str) -> None:
         """Start it and wait until it responds; raise `ServerFailed` if it ends instead."""
         log = self.disk.path.with_name("error.log")
         options = server_options(
@@ -126,8 +132,20 @@ class Server:
             port=PORT,
             report_port=PORT,
         )
-        with self.host.entered():
-            process = self._process = ServerProcess((*self.distribution.program, *options), directory=log.parent)
+        command = ("env", f"MYSQLD_PARENT_PID={os.getpid()}", *self.distribution.program, *options, *further_options)
+
+        def spawn() -> ServerProcess:
+            with self.host.entered():
+                self._process = ServerProcess(command, directory=log.parent)
+            return self._process
+
+        async def supervise(child: ServerProcess) -> None:
+            while (code := child.exit_code) in (None, _RESTART_EXIT):
+                child = spawn() if code else child
+                await asyncio.sleep(0.1)
+
+        process = spawn()
+        self._supervisor = asyncio.create_task(supervise(process))
 
         async def responds() -> bool:
             if not process.running:
@@ -142,6 +160,8 @@ class Server:
 
     async def kill(self, *, after_s: float = 0) -> None:
         """Send SIGKILL unless it ends by itself within `after_s`, and wait for its end."""
+        if self._supervisor is not None:
+            self._supervisor.cancel()
         if (process := self._process) is not None:
             with contextlib.suppress(AssertionError):
                 await eventually(lambda: not process.running, within=after_s)

@@ -12,22 +12,33 @@ from unittest.mock import patch
 
 import pytest
 
-from services.recovery.core.directory import absent_formers, stranded_replicas, waiting_formers
+from services.recovery.core.directory import absent_formers
 from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Mode, RejoinExtra
-from services.shared.topology.channel import ThreadState
+from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.lab_world import new_recovery
-from tests.support.recovery.node import Node, dead_primary, quiet, running
-from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, gtids, key, primary, replica, snapshot, uuid
+from tests.support.recovery.node import Node, dead_primary, past_failover, quiet, running
+from tests.support.recovery.topologies import (
+    CLUSTER,
+    NOW,
+    READ,
+    UNREADABLE,
+    P,
+    gtids,
+    key,
+    primary,
+    replica,
+    snapshot,
+    uuid,
+)
 from tests.support.registry_items import downtime_item
 
 
@@ -200,30 +211,6 @@ async def test_nobody_is_waited_for_without_the_lease() -> None:
         assert node.executor.awaited == []
 
 
-def waiting(**facts: Any) -> list[str]:
-    a = replica("a", read_only=False, channels=())
-    p = primary(**{"reading": READ, "read_only": True, **facts})
-    return [each.key.host for _, each in waiting_formers(snapshot(p, a), {CLUSTER: entry(a, primary())})]
-
-
-def test_former_primary_that_answers_and_follows_nobody_waits_to_rejoin() -> None:
-    assert waiting() == ["p"]
-    assert waiting(read_only=False) == [], "it is fenced first"
-    assert waiting(reading=UNREADABLE) == []
-    assert waiting(channels=replica("p", source=key("a")).channels) == [], "it follows already"
-
-
-def test_replicas_of_a_former_primary_that_follows_nobody_are_stranded() -> None:
-    a = replica("a", read_only=False, channels=())
-    former = primary(reading=READ, read_only=True)
-    left, moved = replica("b", io_state=ThreadState.ON), replica("c", source=a.key, io_state=ThreadState.ON)
-    entries = {CLUSTER: entry(a, former)}
-    found = stranded_replicas(snapshot(former, a, left, moved, replica("d", reading=UNREADABLE)), entries)
-    assert [(present.endpoint, each.key) for present, each in found] == [(a.key, left.key)]
-    follows = replace(former, channels=replica("p", source=a.key).channels)
-    assert list(stranded_replicas(snapshot(follows, a, left), entries)) == [], "it receives everything from there"
-
-
 EXTRA = ExtraTransactions(never_acknowledged=f"{uuid(1)}:101")
 
 
@@ -236,25 +223,33 @@ async def beside_fenced_primary(policy: PlanningPolicy) -> AsyncIterator[Node]:
     fence = new_recovery(P, 7, RecoveryKind.FORMER_PRIMARY)
     fenced = replace(fence, failed_server_uuid=primary().server_uuid, extra=EXTRA)
     record = Record(fenced, open=False, fencing_token=7, log_index=5, close_time=datetime.now(UTC))
-    node.node_state.change_records([record], first=True)
+    node.node_state.change_records([past_failover(), record], first=True)
     async with running(node):
         node.node_state.change_primaries([entry(a, primary())], first=True)
         node.app.consider()
         yield node
 
 
-async def test_rejoin_begins_with_what_was_told_apart_when_the_former_primary_was_fenced() -> None:
-    async with beside_fenced_primary(PlanningPolicy(rejoin_automatically=True)) as node:
+async def test_rebuild_begins_with_what_was_told_apart_when_the_former_primary_was_fenced() -> None:
+    async with beside_fenced_primary(PlanningPolicy(rebuild_automatically=True)) as node:
         await eventually(lambda: node.consensus.records, within=5)
         (rejoin,) = node.consensus.records.values()
-        assert (rejoin.recovery.kind, rejoin.recovery.extra) == (RecoveryKind.REJOIN, EXTRA)
+        assert (rejoin.recovery.kind, rejoin.recovery.extra) == (RecoveryKind.REBUILD, EXTRA)
+
+
+async def test_nothing_is_copied_after_a_failed_export() -> None:
+    async with beside_fenced_primary(PlanningPolicy()) as node:
+        node.executor.broken = {StepKind.EXPORT}
+        await node.app.requests.start_rebuild(P, "", "", "ada")
+        assert (await node.closed()).error.startswith("export at p:3306")
+        assert StepKind.COPY not in node.executor.commands
 
 
 async def test_copy_that_goes_on_after_a_cancellation_is_ended_again() -> None:
     """The server may not have begun it when it was asked to end it, or not have answered in time."""
-    async with beside_fenced_primary(PlanningPolicy(rejoin_extra=RejoinExtra.CLONE)) as node:
-        node.executor.hold_before = StepKind.CLONE
-        rejoin = await node.app.requests.start_rejoin(P, "", "ada")
+    async with beside_fenced_primary(PlanningPolicy()) as node:
+        node.executor.hold_before = StepKind.COPY
+        rejoin = await node.app.requests.start_rebuild(P, "", "", "ada")
         await eventually(lambda: node.executor.holding, within=5)
         node.echo()
         cancelled = asyncio.create_task(node.app.requests.cancel(rejoin.recovery_id, "ada", ""))
@@ -275,9 +270,9 @@ async def test_rejoin_that_failed_is_repeated_only_where_it_may_succeed(alone: s
         failed_server_uuid=former.server_uuid,
         extra=ExtraTransactions(possibly_acknowledged=alone) if alone else None,
     )
-    yesterday = datetime.now(UTC) - timedelta(days=1)
+    yesterday = NOW - timedelta(days=1)
     node.node_state.change_records(
-        [Record(tried, False, fencing_token=7, log_index=5, close_time=yesterday)], first=True
+        [past_failover(), Record(tried, False, fencing_token=7, log_index=5, close_time=yesterday)], first=True
     )
     async with running(node):
         node.node_state.change_primaries([entry(a, primary())], first=True)
@@ -294,6 +289,7 @@ async def test_former_primary_rejoins_by_itself_only_where_policy_says_so(allowe
     a = replica("a", read_only=False, channels=())
     fleet = FakeFleet(primary(reading=READ, read_only=True, super_read_only=True), a)
     node = Node(fleet, planning=PlanningPolicy(rejoin_automatically=allowed))
+    node.node_state.change_records([past_failover()], first=True)
     async with running(node):
         node.node_state.change_primaries([entry(a, primary())], first=True)
         node.app.consider()

@@ -22,8 +22,8 @@ from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.operations import EnableEvent, SetReadOnly
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.promotion import promote
-from services.recovery.execute.queries import Credentials, ReplicationAccount
-from services.recovery.execute.rejoin import clone
+from services.recovery.execute.queries import Credentials, ReplicationAccount, read_server
+from services.recovery.execute.rebuild import clone
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.steps import Work
@@ -185,9 +185,9 @@ def test_server_that_copies_another_one_gets_the_password_of_the_account_for_tha
     ):
         session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
-        instance = replace(replica("a"), key=server.key)
+        instance = read_server(session, replace(replica("a"), key=server.key))
         command = Command(
-            Step(1, StepKind.CLONE, server.key, sequences.clone(donor.key), source=donor.key), RECOVERY, instance
+            Step(1, StepKind.COPY, server.key, sequences.clone(donor.key), source=donor.key), RECOVERY, instance
         )
         credentials = Credentials(cloning=ReplicationAccount("copier", "little"))
         assert clone(_work(command, session, credentials)).state is StepState.FAILED

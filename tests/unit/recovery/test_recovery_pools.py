@@ -28,7 +28,7 @@ async def test_copies_that_take_hours_keep_no_other_server_waiting() -> None:
     executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("u", "p"), server_threads=1))
     slot = executor._slot(P)
     slot.lock.acquire()  # As if the copy were being made.
-    command = Command(Step(1, StepKind.CLONE, P, source=InstanceKey("a", 3306)), RECOVERY, primary())
+    command = Command(Step(1, StepKind.COPY, P, source=InstanceKey("a", 3306)), RECOVERY, primary())
     copy = asyncio.create_task(executor.execute(command, FakeLease(7).guard()))
     try:
         await asyncio.sleep(0)

@@ -135,6 +135,7 @@ SCENARIOS = [
     ),
     (recovery_of(RecoveryKind.FORMER_PRIMARY, successor=key("a")), [primary(reading=READ), PROMOTED]),
     (recovery_of(RecoveryKind.REJOIN, successor=key("a")), [primary(reading=READ), PROMOTED]),
+    (recovery_of(RecoveryKind.REBUILD, successor=key("a")), [primary(reading=READ), PROMOTED]),
     (recovery_of(RecoveryKind.RESTARTED_PRIMARY), [primary(reading=READ, read_only=True), live("a", read_only=False)]),
     (
         recovery_of(RecoveryKind.RECONCILE),

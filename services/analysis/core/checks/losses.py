@@ -2,7 +2,8 @@
 
 Transactions are lost if a former primary had them and clients may rely on them. They are computed from the journal of
 recoveries and the current GTID sets of the servers, so every node reports the same, even after a restart. The report
-ends when the current primary has them, an operator rejoins the former primary, or the recovery is acknowledged.
+ends when the current primary has them, an operator rejoins or rebuilds the former primary, or the recovery is
+acknowledged.
 """
 
 from __future__ import annotations
@@ -31,11 +32,13 @@ class Claim:
     Attributes:
         lost: Transactions that it had and the current primary lacked.
         harmless: Transactions that only it had, and whose commit was not confirmed to any client.
+        exported_by: The rebuild that has exported them; empty = none.
     """
 
     former: InstanceKey
     lost: str = ""
     harmless: str = ""
+    exported_by: str = ""
 
 
 def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
@@ -45,14 +48,21 @@ def open_claims(recoveries: Iterable[EndedRecovery]) -> dict[str, Claim]:
         recoveries: The recoveries of one cluster, oldest first.
     """
     claims: dict[str, Claim] = {}
+    detached: set[str] = set()
     for recovery in recoveries:
         server = recovery.failed_server_uuid or str(recovery.failed)
-        if recovery.consequences is Consequences.REJOINED and not recovery.automatic:
-            claims.pop(server, None)
-        elif recovery.consequences in (Consequences.REPLACED, Consequences.FENCED) and not recovery.acknowledged:
+        is_former = recovery.consequences in (Consequences.REPLACED, Consequences.FENCED)
+        if is_former:
+            detached.add(server)
+        if (is_former or (recovery.exported and server in detached)) and not recovery.acknowledged:
             before = claims.get(server, Claim(recovery.failed))
             lost, harmless = _joined(before.lost, recovery.lost), _joined(before.harmless, recovery.harmless)
-            claims[server] = Claim(recovery.failed, lost, harmless)
+            exported_by = recovery.recovery_id if recovery.exported and recovery.lost else before.exported_by
+            claims[server] = Claim(recovery.failed, lost, harmless, "" if is_former and recovery.lost else exported_by)
+        if recovery.consequences is Consequences.REJOINED:
+            detached.discard(server)
+            if server in claims and not (recovery.automatic and claims[server].lost):
+                del claims[server]
     return claims
 
 
@@ -73,7 +83,9 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
         lost = _still_lost(claim, only_there, present)
         if lost:
             answers = former is not None and former.reading.last_check_valid
-            yield _describe_loss(claim.former if former is None else former.key, lost, present, answers=answers)
+            yield _describe_loss(
+                claim.former if former is None else former.key, lost, present, claim.exported_by, answers=answers
+            )
 
 
 def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> GtidSet | None:
@@ -94,19 +106,19 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
     return lost.union(only_there.subtract(kind.parse(claim.harmless))) if isinstance(only_there, kind) else lost
 
 
-def _describe_loss(former: InstanceKey, lost: GtidSet, present: Instance, *, answers: bool) -> Seen:
+def _describe_loss(former: InstanceKey, lost: GtidSet, present: Instance, export: str, *, answers: bool) -> Seen:
     text = str(lost)
     noted = f"`primacy acknowledge {former} --comment WHY`"
-    if not answers:
+    if export:
+        remedy = f"write the missing data again from the export that `primacy recoveries {export}` names, then {noted}"
+    elif not answers:
         remedy = f"start {former}, which may still have them; or accept the loss: {noted}"
-    elif present.flavor is Flavor.MARIADB:
-        remedy = f"write the missing data again (mariadb-binlog there shows it), rebuild {former}, then {noted}"
     else:
         remedy = (
-            f"write the missing data again (mysqlbinlog there shows it), then `primacy errant inject {former}` "
-            f"and `primacy rejoin {former}`; or accept the loss: {noted}"
+            f"`primacy errant export {former}` shows the rows to write again, and `primacy rebuild {former}` makes it a"
+            f" replica; or accept the loss: {noted}"
         )
-    verb = "has" if answers else "had"
+    verb = "has" if answers and not export else "had"
     description = f"it {verb} {lost.count()} transactions that {present.key} lacks, and clients may rely on them"
     return Seen(former, f"{description}: {_shown(text)}", remedy, text)
 
@@ -120,7 +132,7 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         text += f": it lost {_shown(rewind.gtid_set)}" if rewind.gtid_set else ""
         if rewind.reused or not rewind.gtid_set:
             text += "; replicas may have other rows at the same position"
-            first = "do not just start replication: compare the data, and rebuild the servers that differ"
+            first = "do not just start replication: compare the data, and use `primacy rebuild` on servers that differ"
         else:
             first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or rebuild"
             first += " the replicas"
@@ -145,7 +157,7 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
         if not errant and instance.key in view.context.progress:
             errant = view.context.progress[instance.key].extra
         if errant and instance.key not in with_losses:
-            remedy = f"compare the data, then `primacy errant inject {instance.key}`; or rebuild it"
+            remedy = f"`primacy errant export {instance.key}` shows them; `primacy rebuild {instance.key}` removes them"
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
 
 

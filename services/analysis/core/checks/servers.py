@@ -317,7 +317,7 @@ ACCOUNT_RULES: Final = (
     Problem(
         "gtid-tag-grant",
         Impact.SLOWS,
-        "errant transactions with tagged GTIDs cannot be injected, not even by a rejoin",
+        "errant transactions with tagged GTIDs cannot be injected",
         _tag_grant,
     ),
     Problem(

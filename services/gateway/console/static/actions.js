@@ -244,6 +244,17 @@ export const rejoin = (name) =>
     run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: parsed(name), requested_by: operator() }),
   });
 
+export const rebuild = (name) =>
+  begin({
+    title: `Replace all data of ${name} with a copy`,
+    verb: 'Rebuild',
+    isRisky: true,
+    cluster: clusterOf(name),
+    isRecorded: true,
+    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { failed: parsed(name), kind: 'RECOVERY_KIND_REBUILD' })),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRebuild', { request_id, expected_epoch, instance: parsed(name), requested_by: operator() }),
+  });
+
 const change = (method, title, verb, request, more = {}) =>
   begin({
     title,

@@ -195,6 +195,7 @@ const KINDS = {
   forced_takeover: 'Failover',
   switchover: 'Switchover',
   rejoin: 'Rejoin',
+  rebuild: 'Rebuild',
   former_primary: 'Former primary made read-only',
   restarted_primary: 'Restarted primary made writable',
   read_only_primary: 'Primary made writable',

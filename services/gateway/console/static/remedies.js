@@ -38,6 +38,7 @@ const commands = (cluster, failed) => [
   ],
   [`recover(?: ${SERVER})?`, (name = failed) => name && [`Recover ${name}`, () => actions.recover(name)]],
   onServer('rejoin', 'Rejoin', actions.rejoin),
+  onServer('rebuild', 'Rebuild', actions.rebuild),
   onServer('reattach', 'Reattach', actions.reattach),
   onServer('repoint', 'Re-point', actions.repoint),
   onServer('discover', 'Discover', actions.discover),

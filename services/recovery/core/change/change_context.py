@@ -46,12 +46,14 @@ class ServerDetails:
         binary_logs: Names of its binary logs, oldest first.
         replication_user: Replication account for a server without a channel; empty = none is known.
         failed_transaction: GTID at which the applier of the channel stopped; empty = not reported.
+        changes_data: Whether the transactions to inject change data; None = not known.
     """
 
     binary_logs: tuple[str, ...] = ()
     session: QuerySession | None = None
     failed_transaction: str = ""
     replication_user: str = ""
+    changes_data: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -214,7 +214,7 @@ def check_sets(context: ChangeContext, replica: Instance, target: Instance, sour
     if lost:
         raise Refused(
             ChangeRefusal.PURGED,
-            f"{target.key} has purged {lost}, which {replica.key} lacks: clone {replica.key} again",
+            f"{target.key} has purged {lost}, which {replica.key} lacks: `primacy rebuild {replica.key}`",
         )
     alone = missing(has, will_have)
     if alone and source is not None:
@@ -225,7 +225,7 @@ def check_sets(context: ChangeContext, replica: Instance, target: Instance, sour
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{replica.key} has {alone}, which neither {target.key} nor any server above it has; "
-            f"inject them as empty transactions at the primary (`primacy errant inject`), or clone {replica.key} again",
+            f"`primacy rebuild {replica.key}` exports them and replaces its data",
         )
 
 

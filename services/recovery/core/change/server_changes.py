@@ -2,7 +2,7 @@
 
 An instance becomes writable only if no other server of its cluster is. Errant transactions of a replica are injected as
 empty ones on the primary: all servers then have the same GTIDs, so the replica can be promoted and can have replicas.
-Its data may differ from theirs, so an operator has to decide about this.
+That hides a difference in the data, so it is refused for transactions that change data, unless an operator insists.
 """
 
 from __future__ import annotations
@@ -91,14 +91,15 @@ def _answering(context: ChangeContext, instance: Instance, replica: Instance) ->
         ) from None
 
 
-def plan_inject(context: ChangeContext) -> ChangePlan:
+def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
+    """Return the requested errant transactions, or raise `Refused`."""
     replica = context.instance
     primary = _primary(context, replica)
     has, there = executed(replica), executed(primary)
     if not isinstance(has, MysqlGtidSet) or not isinstance(there, MysqlGtidSet):
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
-            f"{replica.key} or {primary.key} has no MySQL GTIDs; empty transactions cannot be injected in MariaDB",
+            f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB: `primacy rebuild {replica.key}`",
         )
     alone = missing(has, there)
     assert isinstance(alone, MysqlGtidSet)
@@ -112,12 +113,23 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
     if chosen.count() > MAX_INJECTED:
         raise Refused(
             ChangeRefusal.TOO_MANY,
-            f"{chosen.count()} transactions exceed {MAX_INJECTED}: clone {replica.key} again, or name some of them",
+            f"{chosen.count()} transactions exceed {MAX_INJECTED}: name some, or `primacy rebuild {replica.key}`",
         )
-    step = change_step(primary, f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
-    return context.plan(
-        (step,), notes=(f"{replica.key} keeps the changes of these transactions: compare its data with the primary's",)
-    )
+    return chosen
+
+
+def plan_inject(context: ChangeContext) -> ChangePlan:
+    replica, chosen, changes_data = context.instance, transactions_to_inject(context), context.details.changes_data
+    if changes_data is not False and not context.request.force:
+        raise Refused(
+            ChangeRefusal.ERRANT_GTID,
+            f"{chosen} {'changed' if changes_data else 'could not be read, and may have changed'} data on"
+            f" {replica.key}, which empty transactions would hide: `primacy rebuild {replica.key}`;"
+            " if you have made the data equal, add --force",
+        )
+    step = change_step(_primary(context, replica), f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
+    note = f"{replica.key} keeps the changes of these transactions: compare its data with the primary's"
+    return context.plan((step,), notes=() if changes_data is False else (note,))
 
 
 def _primary(context: ChangeContext, replica: Instance) -> Instance:

@@ -290,7 +290,7 @@ LONGEST_FENCE_PAUSE: Final = timedelta(seconds=30)
 _NEWER: Final = timedelta(seconds=2)
 """A reading must be this much newer than a fence: the clocks of nodes differ."""
 _FIRST: Final = timedelta(seconds=1)
-_RECORDING: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN)
+_RECORDING: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 """Recoveries that record the errant transactions of a former primary."""
 _READ_ONLY: Final = (StepKind.FENCE, StepKind.BLOCK)
 _WRITABLE: Final = (StepKind.PROMOTE, StepKind.MAKE_WRITABLE, StepKind.RESTORE)

@@ -105,6 +105,7 @@ class ChangeRequest:
     read_only: bool = True
     delay: timedelta = timedelta()
     gtid_set: str = ""
+    force: bool = False
     source_side: bool | None = None
     replica_side: bool | None = None
     oldest_log: str = ""

@@ -15,6 +15,8 @@ from services.shared.topology.key import InstanceKey
 
 AUTOMATIC: Final = "automatic"
 """The requester of a recovery that started automatically."""
+PREEMPTED_BY: Final = "the recovery of "
+"""Start of `cancelled_by` if a more urgent recovery was the cause, and not an operator."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,8 +44,9 @@ class StepKind(enum.Enum):
     PUBLISH = "publish"
     REPOINT = "repoint"
     ATTACH = "attach"
-    INJECT = "inject"
-    CLONE = "clone"
+    PREPARE = "prepare"
+    EXPORT = "export"
+    COPY = "copy"
     RESTORE = "restore"
     DETACH = "detach"
     DOWNTIME = "downtime"
@@ -159,6 +160,7 @@ class RecoveryKind(enum.Enum):
     READ_ONLY_PRIMARY = "read_only_primary"
     RESTARTED_PRIMARY = "restarted_primary"
     REJOIN = "rejoin"
+    REBUILD = "rebuild"
     FORCED_FAILOVER = "forced_failover"
     FORCED_TAKEOVER = "forced_takeover"
     SWITCHOVER = "switchover"
@@ -171,12 +173,18 @@ class RecoveryKind(enum.Enum):
         return self in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.DEAD_CO_PRIMARY)
 
     @property
+    def attaches(self) -> bool:
+        """Whether it makes one server a replica of the current primary."""
+        return self in (RecoveryKind.REJOIN, RecoveryKind.REBUILD)
+
+    @property
     def concerns_replicas(self) -> bool:
         return self not in (
             RecoveryKind.FORMER_PRIMARY,
             RecoveryKind.READ_ONLY_PRIMARY,
             RecoveryKind.RECONCILE,
             RecoveryKind.REJOIN,
+            RecoveryKind.REBUILD,
             RecoveryKind.TOPOLOGY_CHANGE,
         )
 

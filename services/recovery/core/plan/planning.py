@@ -20,6 +20,7 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.step import RecoveryKind, StepKind, step_on
 from services.recovery.core.plan.failover import other_of_pair, plan_co_primary, plan_failover, refused
+from services.recovery.core.plan.rebuild import plan_rebuild
 from services.recovery.core.plan.reconcile import plan_reconcile
 from services.recovery.core.plan.relocation import is_group_member, plan_group_member, plan_intermediate
 from services.recovery.core.plan.returned_server import plan_rejoin, plan_writable
@@ -68,6 +69,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: plan_writable,
     RecoveryKind.RESTARTED_PRIMARY: plan_writable,
     RecoveryKind.REJOIN: plan_rejoin,
+    RecoveryKind.REBUILD: plan_rebuild,
     RecoveryKind.RECONNECT: plan_reconnect,
     RecoveryKind.FORCED_FAILOVER: plan_forced,
     RecoveryKind.FORCED_TAKEOVER: plan_forced,

@@ -1,12 +1,7 @@
 """Plans for servers that came back: a former primary, a lost replica, a restarted primary. Pure.
 
-A former primary or a lost replica becomes a replica of the current primary:
-
-- It has no errant transactions: replication is configured and started.
-- It has errant transactions, but none was acknowledged to a client: policy decides whether it stays detached, whether
-  the current primary writes empty transactions with these GTIDs, or whether it becomes a clone of a healthy instance.
-- Some of them may have been acknowledged: it stays detached and read-only, and an operator decides. Data that a client
-  may expect is never discarded.
+A former primary or a lost replica becomes a replica of the current primary only if it has no errant transactions.
+Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`.
 
 Servers should start read-only, because a server that was down cannot know whether it was replaced. So primacy must make
 a restarted primary writable if it was not. This is done only if the directory names this server, and the state of the
@@ -15,8 +10,7 @@ other servers of the cluster is consistent with that.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -32,20 +26,16 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
-from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, PersistReadOnly, SetReadOnly
+from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.positions import executed, missing, purged
 from services.recovery.core.replicate_from import why_not_replicate_from
-from services.recovery.core.safety.loss import flushes_each_commit
+from services.recovery.core.safety.loss import flushes_each_commit, is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
-from services.shared.registry.policy import RejoinExtra
 from services.shared.topology.instance import LOST_IN_RECOVERY, Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.sources import upstream_of
 
@@ -54,145 +44,62 @@ Obstacle = tuple[PlanRefusal, str]
 
 def plan_rejoin(situation: Situation) -> Plan:
     """Plan how an instance becomes a replica of the current primary, the target of the situation."""
-    former = situation.primary
-    present = instance_of(situation.snapshot, situation.target) if situation.target is not None else None
-    obstacle = _why_not_now(former, present, situation)
-    if obstacle is not None or present is None:
-        return refused(situation, (), *(obstacle or (PlanRefusal.PRIMARY_NOT_FOUND, "")))
-    extra = extra_of(former, present)
-    if extra is None:
-        reason = f"the errant transactions of {former.key}, which {present.key} lacks, cannot be determined"
-        return refused(situation, (), PlanRefusal.QUARANTINED, reason)
-    if not extra:
-        return _without_extra(situation, former, present)
-    return _with_extra(situation, former, present, extra)
+    if situation.target is None:
+        return refused(situation, (), PlanRefusal.PRIMARY_NOT_FOUND, "the current primary of its cluster is not known")
+    server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
+    if server.key == primary.key:
+        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} is the current primary")
+    if primary.key in server.sources and server.replicating and server.read_only and not silence(server):
+        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} already replicates from {primary.key}")
+    if obstacle := why_not_attach(server, primary, situation) or _why_data_differs(server, primary, situation.extra):
+        return refused(situation, (), *obstacle)
+    loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
+    return situation.plan(primary.key, [attach_step(server, primary.key)], loss, followers=(server.key,))
 
 
-def _why_not_now(former: Instance, present: Instance | None, situation: Situation) -> Obstacle | None:
-    if present is None:
-        return PlanRefusal.PRIMARY_NOT_FOUND, "the current primary of its cluster is not known"
-    if former.key == present.key:
-        return PlanRefusal.NOTHING_TO_DO, f"{former.key} is the current primary"
-    if silent := silence(former):
-        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{former.key} {silent}"
-    if not present.reading.last_check_valid or present.read_only is not False:
-        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{present.key}, the current primary, is not writable"
-    if present.key in former.sources and former.replicating and former.read_only:
-        return PlanRefusal.NOTHING_TO_DO, f"{former.key} already replicates from {present.key}"
-    if len(former.channels) > 1:
+def why_not_attach(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+    """Return why a server cannot become a replica of the primary now, whatever is in its tables."""
+    if silent := silence(server):
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{server.key} {silent}"
+    if not primary.reading.last_check_valid or primary.read_only is not False:
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key}, the current primary, is not writable"
+    if len(server.channels) > 1:
         return (
             PlanRefusal.NOT_SUPPORTED,
-            f"{former.key} has several replication channels: re-point the right one by hand",
+            f"{server.key} has several replication channels: re-point the right one by hand",
         )
-    for source in former.sources:
-        if only_copy := why_only_copy(former, source, [present]):
+    if server.group is not None:
+        return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
+    if server.flavor is not primary.flavor or "OFF" in (server.gtid_mode.upper(), primary.gtid_mode.upper()):
+        return PlanRefusal.NOT_SUPPORTED, f"{server.key} and {primary.key} have no comparable GTIDs: attach it by hand"
+    for source in server.sources:
+        if only_copy := why_only_copy(server, source, [primary]):
             return PlanRefusal.QUARANTINED, only_copy
-    objection = why_not_replicate_from(former, present, situation.policy)
-    if objection:
-        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{former.key} cannot replicate from {present.key}: {objection}"
+    if objection := why_not_replicate_from(server, primary, situation.policy):
+        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{server.key} cannot replicate from {primary.key}: {objection}"
     return None
 
 
-def _without_extra(situation: Situation, former: Instance, present: Instance) -> Plan:
-    gone, has = purged(present), executed(former)
-    lacks = missing(gone, has) if gone is not None and has is not None else gone
-    if not lacks:
-        return _of(situation, [_attach(former, present)], "it has no errant transactions")
-    if situation.policy.rejoin_extra is RejoinExtra.CLONE:
-        return _clone(situation, former, present, ExtraTransactions())
-    reason = (
-        f"{present.key} has purged {lacks}, which {former.key} lacks: "
-        "restore it from a backup, or set rejoin_extra to clone"
-    )
-    return refused(situation, (), PlanRefusal.NOWHERE_TO_RELOCATE, reason)
-
-
-def _with_extra(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> Plan:
-    known = situation.extra or ExtraTransactions(unknown=str(extra))
-    harmless = type(extra).parse(known.never_acknowledged)
-    if isinstance(harmless, MysqlGtidSet):  # Those of others may still arrive: an empty one would take their place.
-        harmless = harmless.only_uuids((former.server_uuid,))
-    doubtful = missing(extra, harmless)
-    if doubtful:
-        why = f" ({known.reason})" if known.reason else ""
-        reason = (
-            f"{former.key} has {doubtful}, which {present.key} lacks and clients may have seen committed{why}; "
-            f"it stays detached: compare its data, or export them with "
-            f"`mysqlbinlog --read-from-remote-server --include-gtids='{doubtful}'`, then restore it from a backup"
+def _why_data_differs(server: Instance, primary: Instance, known: ExtraTransactions | None) -> Obstacle | None:
+    extra, rebuild = extra_of(server, primary), f"`primacy rebuild {server.key}`"
+    if extra is None:
+        reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
+        return PlanRefusal.QUARANTINED, f"{reason}: {rebuild}"
+    if extra:
+        is_harmless = known is not None and known.harmless and is_same_classification(known, extra)
+        seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"
+        return PlanRefusal.QUARANTINED, (
+            f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
+            f" {rebuild} exports them and replaces its data"
         )
-        return refused(situation, (), PlanRefusal.QUARANTINED, reason)
-    given_up = ExtraTransactions(never_acknowledged=str(extra), reason=known.reason)
-    match situation.policy.rejoin_extra:
-        case RejoinExtra.CLONE:
-            return _clone(situation, former, present, given_up)
-        case RejoinExtra.INJECT_EMPTY:
-            return _inject(situation, former, present, extra)
-        case _:
-            reason = (
-                f"{former.key} has {extra}, which {present.key} lacks and which were never acknowledged to a client; "
-                "set rejoin_extra to inject_empty or clone"
-            )
-            return refused(situation, (), PlanRefusal.QUARANTINED, reason)
+    gone, has = purged(primary), executed(server)
+    if lacks := missing(gone, has) if gone is not None and has is not None else gone:
+        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{primary.key} has purged {lacks}, which {server.key} lacks: {rebuild}"
+    return None
 
 
-def _attach(former: Instance, present: Instance) -> Step:
-    sent = sequences.attach_shown(former, present.key)
-    return step_on(former, StepKind.ATTACH, sent, source=present.key)
-
-
-def _inject(situation: Situation, former: Instance, present: Instance, extra: GtidSet) -> Plan:
-    if not isinstance(extra, MysqlGtidSet):
-        reason = "MariaDB cannot inject empty transactions for the GTIDs of other servers: restore it from a backup"
-        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-    if extra.count() > MAX_INJECTED:
-        reason = f"{extra.count()} transactions exceed the limit of {MAX_INJECTED} empty transactions: clone it"
-        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-    sent = map(InjectEmpty, extra.each())
-    inject = step_on(present, StepKind.INJECT, sent)
-    proof = f"{extra} were never acknowledged; {former.key} keeps their changes, which no other server has"
-    attach = _attach(former, present)
-    return _of(situation, (inject, attach), proof)
-
-
-def _clone(situation: Situation, former: Instance, present: Instance, given_up: ExtraTransactions) -> Plan:
-    if former.flavor is not Flavor.MYSQL:
-        reason = "only MySQL has the clone plugin: restore it from a backup"
-        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-    donor = _donor(situation, former, present)
-    if donor is None:
-        reason = f"no healthy instance with the version of {former.key} ({former.version}) can be the clone donor"
-        return refused(situation, (), PlanRefusal.NO_DONOR, reason)
-    attach = _attach(former, present)
-    clone = step_on(former, StepKind.CLONE, sequences.clone(donor.key), source=donor.key)
-    gone = f"{given_up.never_acknowledged} were never acknowledged; " if given_up.never_acknowledged else ""
-    attach = replace(attach, operations=(*attach.operations, PersistReadOnly(False)))
-    return _of(
-        situation,
-        (clone, fence_step(former), attach),
-        f"{gone}all data of {former.key} is replaced by a copy of {donor.key}",
-    )
-
-
-def _donor(situation: Situation, former: Instance, present: Instance) -> Instance | None:
-    """Return the clone donor: a healthy replica of the current primary, near ones first; else the primary itself."""
-    replicas = situation.snapshot.direct_replicas(present.key)
-    fit = [server for server in (*replicas, present) if server.key != former.key and _may_donate(server, former)]
-    return min(
-        fit,
-        key=lambda server: (server.key == present.key, server.data_center != former.data_center, server.key),
-        default=None,
-    )
-
-
-def _may_donate(donor: Instance, former: Instance) -> bool:
-    healthy = donor.reading.last_check_valid and (donor.replicating or not donor.channels_in_use)
-    return healthy and donor.flavor is former.flavor and donor.version == former.version
-
-
-def _of(situation: Situation, steps: Sequence[Step], proof: str) -> Plan:
-    assert situation.target is not None
-    loss = Loss(LossState.PROVEN_NONE, proof=proof)
-    return situation.plan(situation.target, steps, loss, followers=(situation.failed,))
+def attach_step(server: Instance, primary: InstanceKey) -> Step:
+    return step_on(server, StepKind.ATTACH, sequences.attach_shown(server, primary), source=primary)
 
 
 def plan_writable(situation: Situation) -> Plan:

@@ -86,7 +86,7 @@ def plan(
 
 
 def _recovery(situation: Situation) -> Recovery:
-    is_former = situation.kind in (RecoveryKind.REJOIN, RecoveryKind.FORMER_PRIMARY)
+    is_former = situation.kind.attaches or situation.kind is RecoveryKind.FORMER_PRIMARY
     return Recovery(
         str(UUID(int=0)),
         situation.kind,
@@ -150,6 +150,12 @@ class _Model:
                 self.changed[server.key] = drained(server, fetched=command.target)
                 position = PromotionPosition(LATER, LATER) if by_position(server, command.source) else None
                 return ApplierResult(number, done, gtid_set=command.target, promotion_position=position)
+            case StepKind.COPY:
+                primary = self.server(command.successor)
+                self.changed[server.key] = replace(
+                    server, executed_gtid_set=primary.executed_gtid_set, mariadb_gtid_state=primary.mariadb_gtid_state
+                )
+                return StepResult(number, done, f"all its data is replaced with a copy of {step.source}")
             case StepKind.PROMOTE:
                 return PromoteResult(number, done, reading=server)
             case _:

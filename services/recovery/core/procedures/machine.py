@@ -54,7 +54,7 @@ from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
 from services.recovery.core.procedures.failover import failover
-from services.recovery.core.procedures.former_primary import fence_former_primary, rejoin
+from services.recovery.core.procedures.former_primary import fence_former_primary, rebuild, rejoin
 from services.recovery.core.procedures.reconcile import reconcile
 from services.recovery.core.procedures.relocate import relocate
 from services.recovery.core.procedures.repairs import reconnect, reopen
@@ -79,13 +79,14 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.DEAD_GROUP_MEMBER: relocate,
     RecoveryKind.FORMER_PRIMARY: fence_former_primary,
     RecoveryKind.REJOIN: rejoin,
+    RecoveryKind.REBUILD: rebuild,
     RecoveryKind.READ_ONLY_PRIMARY: reopen,
     RecoveryKind.RESTARTED_PRIMARY: reopen,
     RecoveryKind.RECONCILE: reconcile,
     RecoveryKind.RECONNECT: reconnect,
     RecoveryKind.TOPOLOGY_CHANGE: change_topology,
 }
-_CANCELLABLE: Final = (reconcile, failover, switchover, rejoin, change_topology)
+_CANCELLABLE: Final = (reconcile, failover, switchover, rejoin, rebuild, change_topology)
 
 HOLDS: Final = {
     StepKind.FENCE: timedelta(seconds=5),
@@ -100,11 +101,11 @@ HOLDS: Final = {
     StepKind.SEMI_SYNC: timedelta(seconds=20),
     StepKind.CONFIGURE: timedelta(seconds=30),
     StepKind.ATTACH: timedelta(seconds=30),
-    StepKind.INJECT: timedelta(seconds=20),
+    StepKind.PREPARE: timedelta(seconds=30),
     StepKind.DETACH: timedelta(seconds=20),
     StepKind.DOWNTIME: timedelta(seconds=10),
     StepKind.END_DOWNTIME: timedelta(seconds=10),
-    StepKind.CLONE: timedelta(seconds=30),
+    StepKind.COPY: timedelta(seconds=30),
     StepKind.REPOINT: timedelta(seconds=30),
     StepKind.STORE: timedelta(seconds=10),
     StepKind.RESTORE: timedelta(seconds=20),
@@ -189,6 +190,7 @@ class RecoveryMachine:
             former_primaries: See `Situation`.
         """
         self.run = Run(recovery, policy, drain_timeout, former_primaries)
+        self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
         self._side_effects = side_effects
         self._procedure = self._with_hooks()
         self._replicas: tuple[InstanceKey, ...] = ()
@@ -247,12 +249,17 @@ class RecoveryMachine:
 
     def progressed(self, progress_of: Callable[[InstanceKey], str]) -> Actions | None:
         """Return the journal entry that shows the progress of long steps; None if there is nothing to show."""
-        steps = (command.step for command in self._running.values() if isinstance(command, ApplierCommand))
+        steps = (
+            command.step
+            for command in self._running.values()
+            if isinstance(command, ApplierCommand) or command.step.kind in (StepKind.EXPORT, StepKind.COPY)
+        )
         shown = [
             replace(step, outcome=progress)
             for step in steps
             if step.instance and (progress := progress_of(step.instance))
         ]
+        shown = [step for step in shown if step not in self.recovery.steps]
         return Actions(tuple(map(self.run.record, shown))) if shown else None
 
     def cancel(self, by: str) -> None:
@@ -430,9 +437,12 @@ class RecoveryMachine:
                     lasting=lasting,
                     longest=batch.longest,
                 )
-            case StepKind.ATTACH:
-                assert step.source is not None
-                replicas = run.snapshot.direct_replicas(step.source)
+            case StepKind.COPY if step.subject:
+                (hook,) = self._side_effects.hooks.at(HookPoint.REBUILD)
+                call = HookCall(hook, self._facts(), hook.idempotency_key(recovery.recovery_id))
+                return HookCommand(step, recovery, server, call=call)
+            case StepKind.ATTACH | StepKind.PREPARE:
+                replicas = run.snapshot.direct_replicas(run.successor.key)
                 others = tuple(
                     other for other in replicas if other.key != step.instance and other.reading.last_check_valid
                 )

@@ -74,6 +74,7 @@ class Run:
         drain_timeout: Longest time without progress of an applier, or the limit of the request.
         readings: Servers as this recovery has read them; they take precedence over the snapshot.
         read_times: When each was read, unless a step has changed it since.
+        rebuild_hook: See `Situation`.
         fence: The newest result of a fence of the failed server.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
@@ -95,6 +96,7 @@ class Run:
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
         self.readings: dict[InstanceKey, Instance] = {}
         self.read_times: dict[InstanceKey, datetime] = {}
+        self.rebuild_hook = ""
         self.fence: StepResult | None = None
         self.plan: Plan | None = None
         self.abort: Abort | None = None

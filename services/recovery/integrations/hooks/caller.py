@@ -85,6 +85,8 @@ def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
         event.successor.CopyFrom(recovery.successor)
     if recovery.HasField("promotion_position"):
         event.successor_position.CopyFrom(recovery.promotion_position.successor)
+    if facts.donor is not None:
+        event.donor.host, event.donor.port = facts.donor.host, facts.donor.port
     if recovery.HasField("loss"):
         event.loss.CopyFrom(recovery.loss)
     return event

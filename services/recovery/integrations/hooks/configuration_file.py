@@ -61,21 +61,20 @@ def read_hooks(text: str) -> Hooks:
                 raise file.error((point.value, place, *wrong.path), str(wrong)) from None
             names.add(hook.name)
             hooks.append(hook)
-    for problem in _wrong_fencers([hook for hook in hooks if hook.point is HookPoint.FENCE]):
-        raise file.error((HookPoint.FENCE.value,), problem)
+    for hook in hooks:
+        if hook.point in (HookPoint.FENCE, HookPoint.REBUILD) and (hook.background or hook.on_failure is not None):
+            problem = "are called once each, and recovery waits for them: background and on_failure are not allowed"
+            raise file.error((hook.point.value,), problem)
+    if len(message.rebuild) > 1:
+        raise file.error((HookPoint.REBUILD.value,), "has more than one hook")
     return Hooks(tuple(hooks), message.detection_may_veto)
-
-
-def _wrong_fencers(fencers: list[Hook]) -> Iterator[str]:
-    """Yield the errors of fencing hooks, which run in order within one step and so have fewer options."""
-    if any(hook.background or hook.on_failure is not None for hook in fencers):
-        yield "are called once each, and recovery waits for them: background and on_failure are not allowed"
 
 
 def _hook(point: HookPoint, message: pb.Hook) -> Hook:
     if not _NAME.fullmatch(message.name):
         raise _Wrong(("name",), "is not a name of letters, digits, `_`, `.` and `-`, at most 64")
-    timeout = duration_from_proto(message.timeout) if message.HasField("timeout") else DEFAULT_TIMEOUT
+    default = LONGEST if point is HookPoint.REBUILD else DEFAULT_TIMEOUT
+    timeout = duration_from_proto(message.timeout) if message.HasField("timeout") else default
     if not timeout > timeout * 0 or timeout > LONGEST:
         raise _Wrong(("timeout",), "is not between 0 and one day")
     on_failure = _ON_FAILURE.get(message.on_failure)

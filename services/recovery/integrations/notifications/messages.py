@@ -319,7 +319,8 @@ def _since(time: datetime | None) -> str:
 
 def _severity(recovery: Recovery) -> Severity:
     if not recovery.state.promoted:
-        return Severity.CRITICAL if recovery.state is RecoveryState.FAILED else Severity.WARNING
+        is_urgent = recovery.state is RecoveryState.FAILED and not recovery.kind.attaches
+        return Severity.CRITICAL if is_urgent else Severity.WARNING
     if _may_have_lost(recovery):
         return Severity.CRITICAL
     requested = recovery.started_by != AUTOMATIC and recovery.state is RecoveryState.SUCCEEDED
@@ -339,6 +340,7 @@ _DONE: Final = {
     RecoveryKind.READ_ONLY_PRIMARY: "the primary {failed} was read-only and accepts writes again",
     RecoveryKind.RESTARTED_PRIMARY: "the primary {failed} has restarted and accepts writes again",
     RecoveryKind.REJOIN: "{failed} replicates from {successor}",
+    RecoveryKind.REBUILD: "{failed} was rebuilt, and replicates from {successor}",
     RecoveryKind.SWITCHOVER: "{successor} is the new primary in place of {failed}, as requested",
     RecoveryKind.FORCED_FAILOVER: "{successor} is the new primary in place of {failed}, as requested",
     RecoveryKind.FORCED_TAKEOVER: "{successor} is the new primary in place of {failed}, as requested",
@@ -361,7 +363,7 @@ def _title(recovery: Recovery) -> str:
 
 def _name(recovery: Recovery) -> str:
     name = recovery.kind.value.replace("_", " ")
-    return name if recovery.kind in (RecoveryKind.SWITCHOVER, RecoveryKind.REJOIN) else f"recovery ({name})"
+    return name if recovery.kind is RecoveryKind.SWITCHOVER or recovery.kind.attaches else f"recovery ({name})"
 
 
 Facts = Iterator[tuple[str, str]]
@@ -382,6 +384,8 @@ def _problem(recovery: Recovery) -> Facts:
 def _outcome(recovery: Recovery) -> Facts:
     if recovery.error:
         yield "Error", recovery.error.rstrip(".")
+    if (export := recovery.last_step(StepKind.EXPORT)) is not None and export.outcome:
+        yield "Export", export.outcome
     promoted = _promotion_time(recovery)
     if promoted is not None:
         count = sum(step.kind is StepKind.REPOINT and step.state is StepState.DONE for step in recovery.steps)
@@ -439,7 +443,7 @@ def _to_do(recovery: Recovery) -> Facts:
     elif recovery.state is RecoveryState.FAILED and recovery.kind.begins_with_freeze:
         yield "To do", f"`primacy plan {failed}` shows why; `primacy recover {failed}` tries again"
     elif _may_have_lost(recovery):
-        yield "To do", f"keep the data of {failed}: when it runs again, `primacy errant show {failed}` lists the loss"
+        yield "To do", f"keep the data of {failed}: when it runs again, `primacy errant export {failed}` saves the loss"
     elif recovery.kind.begins_with_freeze and recovery.state.promoted:
-        yield "To do", f"when {failed} runs again: `primacy rejoin {failed}`"
+        yield "To do", f"start {failed}; if it does not rejoin automatically: `primacy rejoin {failed}`"
     yield "Details", f"`primacy recoveries show {recovery.recovery_id}`"

@@ -9,12 +9,11 @@ from primacy.recovery.v1.recovery_pb2 import TopologyChange
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.finding import Finding, PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.messages.convert import change_to_proto
 from services.shared.topology.channel import ThreadState
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import Node, quiet, running
+from tests.support.recovery.node import Node, past_failover, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, replica
 
 
@@ -55,7 +54,8 @@ async def test_rejoin_turns_back_when_the_primary_dies_and_would_be_replaced(dow
     followers = [replica(name, 90, source=key("a"), io_state=ThreadState.ON) for name in "bc"]
     former = primary(reading=READ, read_only=True, super_read_only=True)
     fleet = FakeFleet(former, a, *followers)
-    node = Node(fleet, planning=PlanningPolicy(rejoin_automatically=True))
+    node = Node(fleet)
+    node.node_state.change_records([past_failover()], first=True)
     node.executor.hold_before = StepKind.FENCE
     async with running(node):
         entry = PublishedPrimary(CLUSTER, "shop", a.key, a.server_uuid, 9, (ReplacedPrimary(P, former.server_uuid, 1),))

@@ -126,7 +126,7 @@ STATEMENTS = [
         id="skip by file and offset",
     ),
     pytest.param(
-        planned(K.INJECT_EMPTY, running(executed_gtid_set=f"{gtids(100)},{uuid(9)}:3-4")),
+        planned(K.INJECT_EMPTY, running(executed_gtid_set=f"{gtids(100)},{uuid(9)}:3-4"), force=True),
         [
             statement
             for number in (3, 4)

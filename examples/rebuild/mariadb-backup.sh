@@ -1,0 +1,44 @@
+#!/bin/bash
+# A rebuild hook that streams a backup of the donor to the server; see docs/rebuild.md.
+#
+# It needs SSH from the nodes to the database hosts, as a user that may run mariadb, mariadb-backup and systemctl there
+# without a password, and space for a second copy beside the data directory.
+set -euo pipefail
+
+server=$PRIMACY_FAILED_HOST
+donor=$PRIMACY_DONOR_HOST
+
+on() { ssh -o BatchMode=yes -- "$@"; }
+sql() { on "$1" mariadb --batch --skip-column-names <<<"$2"; }
+fail() { echo "$1" >&2; exit 1; }
+
+data=$(sql "$server" 'SELECT TRIM(TRAILING "/" FROM @@datadir)')
+[[ $data =~ ^/[[:alnum:]_./-]+$ ]] || fail "unexpected data directory on $server: $data"
+options=$(on "$server" mariadbd --verbose --help 2>/dev/null)
+grep -Eq '^read-only +(TRUE|ON|NO_LOCK)' <<<"$options" || fail "$server would start writable: set read_only in its option file"
+
+# The server keeps running until the copy is complete, so an interruption up to then changes nothing.
+copy=$data.rebuild
+history=$(sql "$donor" 'SELECT @@gtid_binlog_state')
+on "$server" "rm -rf $copy && mkdir -m 700 $copy"
+on "$donor" mariadb-backup --backup --stream=xbstream --target-dir=/tmp | on "$server" "mbstream -x -C $copy"
+on "$server" "mariadb-backup --prepare --target-dir=$copy"
+
+# The position of the backup, after the last GTIDs of earlier primaries: comparisons with other servers need those.
+position=$(on "$server" "cut -f 3 $copy/*_binlog_info")
+state=$(tr , '\n' <<<"$history,$position" | tac | awk -F- 'NF && !seen[$1, $2]++' | tac | paste -sd ,)
+[[ $state$position =~ ^[0-9,-]*$ ]] || fail "unexpected GTIDs from $donor: $state"
+
+# In its own session, so that the server is started again even if this hook is killed. Keys and certificates stay.
+on "$server" "cat >$copy.sh" <<SCRIPT
+chown -R --reference=$data $copy
+systemctl stop mariadb
+find $data/ -mindepth 1 -maxdepth 1 ! -name '*.pem' ! -name lost+found -exec rm -rf {} +
+mv $copy/* $data/
+sync -f $data
+systemctl start mariadb
+mariadb -e "RESET MASTER; SET GLOBAL gtid_binlog_state = '$state'; SET GLOBAL gtid_slave_pos = '$position'"
+rm -r $copy $copy.sh
+SCRIPT
+on "$server" "setsid --wait sh -e $copy.sh"
+echo "restored $position from $donor"

@@ -1,0 +1,113 @@
+"""Decides which servers may rejoin, or be rebuilt, without a request. Pure.
+
+Only a server that a recovery has left behind qualifies: the primary that a failover replaced, a replica that could not
+be moved, or the target of an interrupted rebuild. That ends when it is attached again, or an operator changes its
+replication. So a server that was detached or stopped on purpose stays as it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.recovery import PREEMPTED_BY, Record, Recovery
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import DETACHED, InstanceKey
+
+_FIRST_PAUSE: Final = timedelta(seconds=1)
+_MOST_ATTEMPTS: Final = 10
+"""Each attempt ends the sessions on the server. With pauses that double, the last one follows after nine minutes."""
+_BINLOG_UNAVAILABLE: Final = (1236, 13114)
+"""The source has purged what the replica needs, or does not know its position."""
+
+
+def absence_of(server: InstanceKey, records: Iterable[Record]) -> list[Record]:
+    """Return the recovery that left a server behind, and the failed attempts since; empty if it is not left behind."""
+    absence: list[Record] = []
+    closed = [(record.close_time, record) for record in records if record.close_time is not None]
+    for _, record in sorted(closed, key=lambda entry: entry[0]):
+        recovery = record.recovery
+        if recovery.kind.attaches and recovery.failed == server:
+            if recovery.state.promoted:
+                absence = []
+            elif absence or recovery.last_step(StepKind.DETACH) or recovery.last_step(StepKind.COPY):
+                absence.append(record)
+        elif recovery.change is not None:
+            if recovery.change.kind is not ChangeKind.SET_READ_ONLY and recovery.last_step(StepKind.CHANGE, server):
+                absence = []
+        elif recovery.epoch and _takes_part(server, recovery):
+            absence = [record] if _leaves_behind(server, recovery) else []
+    return absence
+
+
+def _takes_part(server: InstanceKey, promotion: Recovery) -> bool:
+    candidates = (candidate.instance for candidate in promotion.candidates)
+    return server in (promotion.failed, promotion.successor, *promotion.lost_replicas, *candidates)
+
+
+def _leaves_behind(server: InstanceKey, promotion: Recovery) -> bool:
+    if server == promotion.failed and promotion.source_after(promotion.successor or server) == server:
+        return False  # A co-primary still has its channel.
+    if server == promotion.failed and promotion.terms is not None and not promotion.terms.start_replication:
+        return promotion.kind is not RecoveryKind.SWITCHOVER
+    repoint = promotion.last_step(StepKind.REPOINT, server)
+    is_placed = server == promotion.successor or (repoint is not None and repoint.state is StepState.DONE)
+    return server in promotion.lost_replicas or not is_placed
+
+
+def unfinished_copy(absence: Sequence[Record]) -> Record | None:
+    """Return the rebuild that may have deleted the data of a server. Its GTIDs then prove nothing about its tables."""
+    for record in reversed(absence):
+        if (copy := record.recovery.last_step(StepKind.COPY)) is not None:
+            return None if copy.state is StepState.DONE else record
+    return None
+
+
+def ways_back(
+    server: Instance, primary: InstanceKey, absence: Sequence[Record], now: datetime
+) -> tuple[RecoveryKind, ...]:
+    """Return the kinds of recovery that may be tried on a server now, the least invasive first."""
+    if not absence or not _is_due(server, absence, now) or _is_changed_by_hand(server, primary, absence):
+        return ()
+    cannot_follow = any(
+        channel.source == primary and (channel.sql_errno or channel.io_errno in _BINLOG_UNAVAILABLE)
+        for channel in server.channels
+    )
+    if unfinished_copy(absence) or (cannot_follow and len(absence) > 1):
+        return (RecoveryKind.REBUILD,)
+    return RecoveryKind.REJOIN, RecoveryKind.REBUILD
+
+
+def _is_due(server: Instance, absence: Sequence[Record], now: datetime) -> bool:
+    last, attempts, seen_time = absence[-1], len(absence) - 1, server.reading.last_seen_time
+    assert last.close_time is not None
+    cancelled_by = last.recovery.cancelled_by
+    if attempts >= _MOST_ATTEMPTS or (cancelled_by and not cancelled_by.startswith(PREEMPTED_BY)):
+        return False
+    pause = _FIRST_PAUSE * ((1 << attempts) // 2)
+    return seen_time is not None and seen_time > last.close_time and now >= last.close_time + pause
+
+
+def _is_changed_by_hand(server: Instance, primary: InstanceKey, absence: Sequence[Record]) -> bool:
+    """Return whether the channel of a server is in a state that neither a recovery nor a failure explains."""
+    cause = absence[0].recovery
+    if server.key == cause.failed and cause.failed_server_uuid not in ("", server.server_uuid):
+        return True  # Another installation has its address.
+    steps = [step for record in absence for step in record.recovery.steps if step.instance == server.key]
+    reconfigured = any(step.kind in (StepKind.ATTACH, StepKind.COPY, StepKind.PROMOTE) for step in steps)
+    if not server.channels:
+        rebuilt = any(record.recovery.kind is RecoveryKind.REBUILD for record in absence)
+        return not (server.key == cause.failed or reconfigured or rebuilt)
+    channel = server.channels[0]
+    source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
+    if source not in (primary, cause.failed, *(record.recovery.successor for record in absence)):
+        return True
+    is_stopped = ThreadState.OFF in (channel.io_state, channel.sql_state) and not (
+        channel.io_errno or channel.sql_errno
+    )
+    frozen = any(step.kind is StepKind.FREEZE and step.undo for step in steps)
+    return is_stopped and not (reconfigured or frozen)

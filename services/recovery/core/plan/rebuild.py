@@ -1,0 +1,95 @@
+"""Plans a rebuild: whether the data of a server may be replaced, from which donor, and by which means. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core import sequences
+from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
+from services.recovery.core.model.step import StepKind, step_on
+from services.recovery.core.operations import InstallPlugin, dialect_of
+from services.recovery.core.plan.failover import refused
+from services.recovery.core.plan.returned_server import Obstacle, why_not_attach
+from services.recovery.core.replicate_from import configured_delay, has_filters
+from services.recovery.core.situation import Situation, instance_of
+from services.shared.topology.instance import Instance
+
+_FIRST_CLONE: Final = (8, 0, 17)
+_CLONES_WITHIN_SERIES: Final = (8, 0, 37)
+"""Older versions clone only from exactly the same version."""
+
+
+def plan_rebuild(situation: Situation) -> Plan:
+    """Return the steps that prepare the servers, followed by the copy; the situation's target is the primary."""
+    if situation.target is None:
+        reason = f"the primary for {situation.failed} is not known; for a blank server, name a cluster with --cluster"
+        return refused(situation, (), PlanRefusal.PRIMARY_NOT_FOUND, reason)
+    server, primary = situation.primary, instance_of(situation.snapshot, situation.target)
+    if obstacle := _why_needed(server, primary, situation) or why_not_attach(server, primary, situation):
+        return refused(situation, (), *obstacle)
+
+    dialect = dialect_of(server)
+    clones = not (dialect.mariadb or dialect.version < _FIRST_CLONE or situation.policy.rebuild_by_hook)
+    if not clones and not situation.rebuild_hook:
+        reason = (
+            f"the copy to {server.key} needs a `rebuild` hook, see docs/rebuild.md; or restore it from a backup after"
+            f" `primacy errant export {server.key}`, then `primacy rejoin {server.key}`"
+        )
+        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
+    donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))
+    if (donor := next(donors, None)) is None:
+        reason = f"no healthy server has a version from which {server.key} ({server.version}) can be cloned"
+        return refused(situation, (), PlanRefusal.NO_DONOR, reason)
+
+    if clones:
+        steps = [
+            step_on(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
+            step_on(donor, StepKind.PREPARE, [InstallPlugin("clone")]),
+            step_on(server, StepKind.COPY, sequences.clone(donor.key), source=donor.key),
+        ]
+    else:
+        steps = [
+            step_on(server, StepKind.PREPARE, source=donor.key),
+            step_on(server, StepKind.COPY, source=donor.key, subject=situation.rebuild_hook),
+        ]
+    return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
+
+
+def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+    """Return why a cluster cannot do without a server and its data."""
+    replicas = situation.snapshot.direct_replicas(server.key)
+    is_followed = any(replica.reading.last_check_valid and replica.replicating for replica in replicas)
+    if server.key in (primary.key, *primary.sources) or (server.leads and is_followed):
+        return PlanRefusal.VETO, f"{server.key} is a primary, and a primary is never rebuilt"
+    if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
+        return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
+    acknowledging = [
+        replica.key
+        for replica in situation.snapshot.direct_replicas(primary.key)
+        if replica.reading.last_check_valid and replica.semi_sync.replica_status
+    ]
+    is_required = server.key in acknowledging and len(acknowledging) <= (primary.semi_sync.wait_for_replica_count or 1)
+    if primary.semi_sync.source_enabled and is_required:
+        return PlanRefusal.VETO, (
+            f"commits on {primary.key} would wait for {server.key} during the copy:"
+            " add a replica that acknowledges, or lower the durability first"
+        )
+    return None
+
+
+def _donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:
+    """Return the healthy replicas with all of the primary's data, near ones first, and then the primary."""
+    replicas = [
+        replica
+        for replica in situation.snapshot.direct_replicas(primary.key)
+        if replica.key != server.key and replica.key not in situation.policy.hands_off
+        if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
+        if not (replica.errant_gtid_set or has_filters(replica) or configured_delay(replica))
+        if replica.downtime is None and replica.maintenance is None and replica.log_replica_updates
+    ]
+    return [*sorted(replicas, key=lambda replica: (replica.data_center != server.data_center, replica.key)), primary]
+
+
+def _can_clone(server: Instance, donor: Instance) -> bool:
+    older, newer = sorted((dialect_of(server).version, dialect_of(donor).version))
+    return older == newer or (older[:2] == newer[:2] and older >= _CLONES_WITHIN_SERIES)

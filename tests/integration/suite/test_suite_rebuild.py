@@ -1,0 +1,217 @@
+"""Servers return to their cluster by a rejoin or a rebuild: a real node, the clone plugin and `mariadb-backup`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from tests.support.command_line import Done, primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.lab.accounts import rebuild_grants
+from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
+from tests.support.recovery.lab_world import insert, is_writable, rows
+from tests.support.suite import Suite
+
+pytestmark = pytest.mark.timeout(400)
+
+
+async def run(suite: Suite, line: str) -> Done:
+    return await primacy(*line.split(), environment={"PRIMACY_NODES": str(suite.node(1).node)})
+
+
+async def newest(suite: Suite, kind: int, *, state: int = pb.Recovery.STATE_SUCCEEDED) -> pb.Recovery:
+    """Wait for the end of the newest recovery of a kind, and check its state."""
+
+    async def ended() -> list[pb.Recovery]:
+        recoveries = [recovery for recovery in await suite.node(1).recoveries() if recovery.kind == kind][:1]
+        return [recovery for recovery in recoveries if recovery.HasField("end_time")]
+
+    (recovery,) = await eventually(ended, within=90, message=suite.logs)
+    assert recovery.state == state, recovery.error
+    return recovery
+
+
+async def start(suite: Suite, line: str) -> None:
+    """Start a recovery as soon as no other one is open."""
+
+    async def is_started() -> bool:
+        result = await run(suite, line)
+        assert result.code == 0, result.err
+        return True
+
+    await eventually(is_started, within=20)
+
+
+async def has_rows(server: LabInstance, *numbers: int) -> bool:
+    return sorted(await rows(server)) == list(numbers)
+
+
+@contextlib.asynccontextmanager
+async def supervised(server: LabInstance) -> AsyncIterator[None]:
+    """Start a MySQL server again when a clone has stopped it."""
+
+    async def restart() -> None:
+        await eventually(lambda: server.flavor is Flavor.MYSQL and not server.running, within=300)
+        await server.start()
+
+    supervisor = asyncio.create_task(restart())
+    try:
+        yield
+    finally:
+        supervisor.cancel()
+
+
+@contextlib.asynccontextmanager
+async def managed(fleet: Fleet, directory: Path, *others: LabInstance) -> AsyncIterator[Suite]:
+    servers, credentials = {server.endpoint: server for server in (*fleet, *others)}, fleet.credentials
+    settings = {
+        "PRIMACY_RECOVERY_REPLICATION_USER": credentials.replication.user,
+        "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(credentials.replication.password_file(directory)),
+    }
+
+    def host_at(endpoint: str) -> DatabaseHost:
+        server = servers[endpoint]
+        return DatabaseHost(server.data, credentials.root, server.shutdown, partial(server.start, "--read-only"))
+
+    async with contextlib.AsyncExitStack() as stack:
+        if fleet.primary.flavor is Flavor.MARIADB:
+            hooks = directory / "hooks.json"
+            hooks.touch(mode=0o600)
+            hooks.write_text(
+                await stack.enter_async_context(rebuild_hook(socket.create_server(("127.0.0.1", 0)), host_at))
+            )
+            settings["PRIMACY_RECOVERY_HOOKS_FILE"] = str(hooks)
+        else:
+            for server in (fleet.primary, *others):
+                await server.execute(*rebuild_grants(credentials))
+        await insert(fleet.primary, 1)
+        await fleet.caught_up()
+        suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
+        await suite.settled(fleet)
+        yield suite
+
+
+@pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
+async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path: Path) -> None:
+    source = "source" if flavor is Flavor.MYSQL else "master"
+    options = (f"--rpl-semi-sync-{source}-timeout=86400000", f"--rpl-semi-sync-{source}-wait-point=AFTER_SYNC")
+    acknowledges = f"--rpl-semi-sync-{'replica' if flavor is Flavor.MYSQL else 'slave'}-enabled=ON"
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=(*options, acknowledges))
+        p, by_port = fleet.primary, {server.port: server for server in fleet}
+        async with managed(fleet, tmp_path) as suite:
+            await suite.set_policy(rebuild_automatically=True, block_period=timedelta(seconds=1))
+            assert "never rebuilt" in (await run(suite, f"rebuild {p.endpoint}")).err
+
+            p.kill()
+            second = by_port[(await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor.port]
+            await insert(second, 2)
+            await add_unacknowledged_row(p, source)
+            await p.start("--read-only")
+            async with supervised(p):
+                rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
+            assert rebuild.extra.never_acknowledged, rebuild.extra
+            assert {step.source.port for step in rebuild.steps if step.kind == pb.STEP_KIND_COPY} == by_port.keys() - {
+                p.port,
+                second.port,
+            }
+            assert any("4711" in file.read_text() for file in (tmp_path / "suite").rglob("*.sql"))
+            assert not await is_writable(p)
+            await insert(second, 3)
+            await eventually(lambda: has_rows(p, 1, 2, 3), within=10)
+            await eventually(lambda: is_healthy(suite), within=40)
+
+            second.kill()
+
+            async def is_replaced() -> bool:
+                return second.endpoint not in await suite.node(1).primaries()
+
+            await eventually(is_replaced, within=60)
+            if flavor is Flavor.MARIADB:  # As after a power cut: CHANGE MASTER then fails with error 1201.
+                (second.data / "master.info").write_bytes(bytes(100))
+                (second.data / "relay-log.info").write_bytes(bytes(100))
+            await second.start()
+            await insert(by_port[(await newest(suite, pb.RECOVERY_KIND_REJOIN)).successor.port], 4)
+            await eventually(lambda: has_rows(second, 1, 2, 3, 4), within=10)
+            await eventually(lambda: is_healthy(suite), within=40)
+
+
+async def add_unacknowledged_row(server: LabInstance, source: str) -> None:
+    """Give a dead primary a transaction that no replica has, while primacy cannot connect to it."""
+    port = server.listen_port
+    with socket.create_server((server.host, 0)) as unused:
+        server.listen_port = unused.getsockname()[1]
+    await server.start(f"--rpl-semi-sync-{source}-enabled=OFF")
+    await insert(server, 4711)
+    await server.shutdown()
+    server.listen_port = port
+
+
+async def is_healthy(suite: Suite) -> bool:
+    (cluster,) = (await suite.node(1).health()).clusters
+    assert cluster.verdict == health_pb2.VERDICT_HEALTHY, [condition.reason for condition in cluster.conditions]
+    return True
+
+
+@pytest.mark.mysql
+async def test_blank_server_is_cloned_from_a_primary_whose_commits_wait(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r", semi_sync=True, options=("--rpl-semi-sync-source-timeout=86400000",))
+        (p, r), (blank,) = fleet, await lab.deploy("blank")
+        async with managed(fleet, tmp_path, blank) as suite:
+            await suite.discover(blank)
+            rebuild = f"rebuild {blank.endpoint} --cluster {p.endpoint}"
+            await start(suite, rebuild)
+            assert "nor blank" in (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
+            assert await is_writable(blank)
+
+            await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
+            r.kill()
+            waiting = asyncio.create_task(insert(p, 2))
+            async with supervised(blank):
+                await start(suite, rebuild)
+                await newest(suite, pb.RECOVERY_KIND_REBUILD)
+            await eventually(lambda: has_rows(blank, 1, 2), within=10)
+            await p.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
+            await waiting
+
+            async def is_member() -> bool:
+                servers = await suite.node(1).instances()
+                return servers[blank.endpoint].cluster_id == servers[p.endpoint].cluster_id
+
+            await eventually(is_member, within=20)
+
+
+@pytest.mark.mysql
+async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", options=("--plugin-load-add=mysql_clone.so",))
+        async with managed(fleet, tmp_path) as suite:
+            await r2.execute("SET GLOBAL clone_max_concurrency = 1, GLOBAL clone_max_data_bandwidth = 1")
+            await start(suite, f"rebuild {r2.endpoint}")
+
+            async def shows_progress() -> bool:
+                return any("copied" in recovery.steps[-1].outcome for recovery in await suite.node(1).recoveries())
+
+            await eventually(shows_progress, within=40, message=suite.logs)
+            p.kill()
+            assert (await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor.port == r1.port
+            await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_CANCELLED)
+            assert "was not completed" in (await run(suite, f"rejoin {r2.endpoint}")).err
+
+            await r2.execute("SET GLOBAL clone_max_data_bandwidth = 0")
+            async with supervised(r2):
+                await start(suite, f"rebuild {r2.endpoint}")
+                await newest(suite, pb.RECOVERY_KIND_REBUILD)
+            await insert(r1, 2)
+            await eventually(lambda: has_rows(r2, 1, 2), within=10)
