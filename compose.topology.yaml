@@ -45,6 +45,17 @@ services:
       mysql1:
         condition: service_healthy
 
+  # Sets strict durability once the nodes have a leader, and ends.
+  durability:
+    image: primacy:local
+    networks: [primacy]
+    restart: on-failure
+    command: ["primacy", "policy", "set", "fleet", "--durability=strict", "--reason=staging",
+              "--nodes=node1-consensus:14051,node2-consensus:14051,node3-consensus:14051"]
+    depends_on:
+      node1-consensus:
+        condition: service_healthy
+
   mysql1:
     <<: *mysqld
     hostname: mysql1

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -91,6 +92,7 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
         before = await settled(suite, len(fleet))
         narrator.show(nodes_lines([opinion.status for opinion in before]))
         narrator.show(topology_lines(_snapshot(before)))
+        await _require_strict_durability(narrator, nodes, next(iter(_snapshot(before).clusters)))
         narrator.stage(f"An application writes to {fleet.primary.endpoint} continuously")
         with Writer(list(fleet)) as writer:
             await _write(writer)
@@ -99,6 +101,21 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
             await _write(writer)
         proof = await prove(fleet, writer, successor)
         await _conclude(narrator, suite, fleet, proof)
+
+
+async def _require_strict_durability(narrator: Narrator, nodes: tuple[NodeAddress, ...], cluster_id: str) -> None:
+    narrator.stage("Protecting every write: primacy policy set CLUSTER --durability strict")
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "services.ctl", "policy", "set", cluster_id, "--durability=strict", "--reason=demo"),
+        f"--nodes={','.join(map(str, nodes))}",
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    output, _ = await process.communicate()
+    outcome = output.decode().strip().rpartition("\n")[2]
+    if process.returncode:
+        raise StoryFailed(outcome)
+    narrator.say(outcome)
 
 
 async def _write(writer: Writer) -> None:

@@ -10,6 +10,8 @@ CREATE USER repl@'%' IDENTIFIED BY 'staging-only';
 GRANT REPLICATION SLAVE ON *.* TO repl@'%';
 CREATE USER app@'%' IDENTIFIED BY 'staging-only';
 GRANT ALL ON app.* TO app@'%';
+INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so';
+INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so';
 CREATE DATABASE app;
 CREATE TABLE app.writes (id BIGINT PRIMARY KEY AUTO_INCREMENT, at TIMESTAMP(3) DEFAULT CURRENT_TIMESTAMP(3));
 SET @reset = IF(@@log_bin, 'RESET BINARY LOGS AND GTIDS', 'DO 0');

@@ -41,7 +41,7 @@ SUITE = load("compose.yaml")
 TOPOLOGY = load("compose.topology.yaml")
 
 
-SERVERS = {name: service for name, service in TOPOLOGY["services"].items() if "image" in service}
+SERVERS = {name: service for name, service in TOPOLOGY["services"].items() if name.startswith("mysql")}
 
 
 def environment(service: dict[str, Any]) -> dict[str, str]:
@@ -140,7 +140,7 @@ def test_the_staging_topology_is_a_primary_and_two_replicas() -> None:
 
 
 def test_the_staging_topology_only_adds_to_services_there_are() -> None:
-    assert set(TOPOLOGY["services"]) <= set(SERVERS) | set(SUITE["services"])
+    assert set(TOPOLOGY["services"]) <= {*SERVERS, *SUITE["services"], "durability"}
     for node in NODES:
         seeds = environment(TOPOLOGY["services"][f"{node}-discovery"])["PRIMACY_DISCOVERY_SEEDS"]
         hosts = [seed.partition(":")[0] for seed in json.loads(seeds)]

@@ -10,6 +10,7 @@ from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from services.recovery.core.model.step import StepKind
 from services.recovery.core.operations import Operations, SetSemiSync
 from services.recovery.core.positions import by_position, executed, received, without
 from services.recovery.core.situation import Situation
@@ -40,9 +41,9 @@ def why_unsupported(situation: Situation) -> str:
     primary, policy = situation.primary, situation.policy
     if primary.group is not None:
         return f"{primary.key} belongs to a Galera cluster or a replication group, which confirms commits itself"
-    if policy.remembered.strict:  # During a switchover, two servers look like co-primaries.
+    if policy.remembered.strict:
         return ""
-    if primary.co_primary:
+    if primary.co_primary and not situation.steps_on(primary, StepKind.DEMOTE):  # A switchover gives it a channel.
         return f"{primary.key} is a co-primary: make the other one an ordinary replica"
     if policy.is_strict and len(situation.cluster) == 1:
         return f"{primary.key} has no replica: add one"

@@ -20,6 +20,8 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.durability import absent_acknowledgers, is_disturbed, state_to_remember
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.plan.reconcile import plan_reconcile
 from services.recovery.core.situation import Situation
 from services.recovery.node.current_readings import with_configuration
@@ -27,7 +29,9 @@ from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.recovery.use_cases.new_recoveries import reconciliation
 from services.recovery.use_cases.recoveries import Recoveries
+from services.shared.registry.durability import why_not_in_force
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
 log = logging.getLogger(__name__)
@@ -47,6 +51,7 @@ class _Schedule:
 
     version: object = None
     facts: object = None
+    compared_s: float = 0.0
     due_s: float = math.inf
     pause_s: float = _TICK_S
     attempted: object = None
@@ -81,11 +86,15 @@ class DurabilityKeeper:
     def _note_changes(self) -> None:
         state = self._state
         changed = [key for key in state.primaries if self._schedules[key].version != state.version_of(key)]
-        for cluster_id in changed[:_COMPARED_PER_TICK]:
+        for cluster_id in sorted(changed, key=lambda key: self._schedules[key].compared_s)[:_COMPARED_PER_TICK]:
             schedule, facts = self._schedules[cluster_id], self._facts(state.primaries[cluster_id])
             if facts is not None and facts != schedule.facts:
                 schedule.due_s, schedule.pause_s = min(schedule.due_s, time.monotonic()), _TICK_S
-            schedule.version, schedule.facts = state.version_of(cluster_id), facts
+            schedule.version, schedule.facts, schedule.compared_s = (
+                state.version_of(cluster_id),
+                facts,
+                time.monotonic(),
+            )
 
     def _facts(self, primary: PublishedPrimary) -> object:
         """Return what a check depends on; None: the cluster has nothing to enforce or to remember."""
@@ -106,12 +115,19 @@ class DurabilityKeeper:
 
     def _due(self) -> list[str]:
         """Return the clusters to check now, first those with an enforced durability."""
-        now_s, busy = time.monotonic(), {*self._checking, *self._recoveries.clusters}
+        now_s = time.monotonic()
+        busy = self._checking | {key for key in self._recoveries.clusters if not self._is_copying(key)}
         due = [key for key, schedule in self._schedules.items() if schedule.due_s <= now_s and key not in busy]
-        if not due or self._state.is_failing_over(utc_now()):
+        if due and self._state.is_failing_over(utc_now()):
             due = [key for key in due if self._node.policies.policy(key).durability]
         due.sort(key=lambda key: (not self._node.policies.policy(key).durability, self._schedules[key].due_s))
         return due[: _AT_ONCE - len(self._checking)]
+
+    def _is_copying(self, cluster_id: str) -> bool:
+        """Return whether a recovery is copying a server, which may take hours."""
+        record = self._state.open_record(cluster_id)
+        copy = record and record.recovery.last_step(StepKind.CLONE)
+        return copy is not None and not copy.state.ended
 
     def _journal_index(self, primary: PublishedPrimary) -> int:
         records = self._state.records_about(primary.cluster_id, primary.endpoint)
@@ -134,7 +150,10 @@ class DurabilityKeeper:
     async def _check(self, primary: PublishedPrimary, schedule: _Schedule) -> bool:
         """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
         known, index = self._node.situation(primary.endpoint, automatic=True), self._journal_index(primary)
-        if known.primary.reading.has_failed or self._state.open_record(primary.cluster_id):
+        if known.primary.reading.has_failed:
+            return False
+        if record := self._state.open_record(primary.cluster_id):
+            await self._preempt_copy(known, record.recovery.failed)
             return False
         situation = await with_configuration(known, self._node.executor)
         is_current = index == self._journal_index(primary) and situation.primary.server_uuid == primary.server_uuid
@@ -152,6 +171,16 @@ class DurabilityKeeper:
         if not steps:
             schedule.attempted = None
         return not steps and state is not None and not (state.strict and absent_acknowledgers(situation))
+
+    async def _preempt_copy(self, known: Situation, copied: InstanceKey) -> None:
+        """Cancel the copy of a server if it delays a reconciliation that commits depend on."""
+        durability, cluster_id = known.policy.durability, known.cluster_id
+        if not (durability and self._is_copying(cluster_id) and self._may_change(known)):
+            return
+        if why_not_in_force(durability, known.primary, known.cluster):
+            steps = plan_reconcile(await with_configuration(known, self._node.executor)).steps
+            if any(step.operations_of(SetSemiSync) and step.instance != copied for step in steps):
+                self._recoveries.preempt(cluster_id, f"the recovery of {known.failed}", promotes=True)
 
     def _may_change(self, situation: Situation) -> bool:
         primary = situation.primary

@@ -12,6 +12,7 @@ from typing import Final
 
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import change_step
+from services.recovery.core.durability import before_writes
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
 from services.recovery.core.positions import executed, missing
@@ -186,8 +187,14 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{instance.key} is already {'read-only' if wanted else 'writable'}")
     if not wanted:
         _check_only_writer(context, instance)
-    step = change_step(instance, "make it read-only" if wanted else "make it writable", SetReadOnly(wanted))
+    first = () if wanted else before_writes(_situation(context, instance), instance)
+    step = change_step(instance, "make it read-only" if wanted else "make it writable", *first, SetReadOnly(wanted))
     return context.plan((step,), notes=_notes(context, instance))
+
+
+def _situation(context: ChangeContext, instance: Instance) -> Situation:
+    now = context.snapshot.snapshot_time or datetime.min.replace(tzinfo=UTC)
+    return Situation(context.snapshot, instance.key, now, context.policy, former_primaries=context.former_primaries)
 
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
@@ -201,10 +208,7 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
         raise Refused(
             ChangeRefusal.SECOND_WRITER, f"the primary of the cluster is {context.primary}; use a switchover instead"
         )
-    now = context.snapshot.snapshot_time or datetime.min.replace(tzinfo=UTC)
-    situation = Situation(
-        context.snapshot, instance.key, now, context.policy, former_primaries=context.former_primaries
-    )
+    situation = _situation(context, instance)
     if objection := why_second_writer(possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, objection)
     if objection := why_abandons(situation, instance):

@@ -1,7 +1,7 @@
 """The reconciliation: gives the servers of a cluster their desired settings, and keeps the primary. Pure.
 
 Each step is planned from the readings after the one before, so a failure on one server stops only what depends on it.
-Every state in between is safe, and a failover cancels it without waiting for the running step.
+Every state in between is safe, and a failover cancels it without waiting for a server that hangs.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from collections.abc import Iterable
 
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.plan.reconcile import option_file_lines, plan_reconcile
-from services.recovery.core.procedures.run import Procedure, Run, Together, execute
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.situation import instance_of
 
 
 def reconcile(run: Run) -> Procedure[None]:
@@ -25,7 +26,12 @@ def reconcile(run: Run) -> Procedure[None]:
     errors = []
     while step := next((step for step in plan.steps if (step.instance, step.purpose) not in tried), None):
         tried.add((step.instance, step.purpose))
-        result = yield from execute(step)
+        try:
+            result = yield from execute(step)
+        except Abort:  # The failover may be refused, and would then leave stopped threads as they are.
+            if step.instance and not instance_of(run.snapshot, step.instance).reading.has_failed:
+                yield from _clean_up(run, [step])
+            raise
         if not result.done:
             errors.append(f"{step.instance} ({step.purpose}): {result.error}")
             yield from _clean_up(run, run.recovery.steps[result.number - 1 : result.number])
