@@ -52,6 +52,6 @@ async def behind_haproxy(suite: Suite, fleet: Fleet) -> AsyncIterator[Routed]:
     text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:
         async with HaProxy(text, Path(directory)) as proxy:
-            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app) as writer:
+            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
                 await eventually(lambda: len(writer.acknowledged) > _WARM_WRITES, within=60, message=lambda: proxy.log)
                 yield Routed(writer, proxy, name)

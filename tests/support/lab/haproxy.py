@@ -7,6 +7,7 @@ import csv
 import itertools
 import signal
 import socket
+import ssl
 import threading
 import time
 from pathlib import Path
@@ -96,7 +97,9 @@ class RoutedWriter:
     A context manager: it writes from entering to leaving.
     """
 
-    def __init__(self, endpoint: str, account: Account, *, first_id: int = 1_000_000_000) -> None:
+    def __init__(
+        self, endpoint: str, account: Account, tls: ssl.SSLContext | None, *, first_id: int = 1_000_000_000
+    ) -> None:
         """Write to `endpoint`, `host:port`, into `app.writes`."""
         host, _, port = endpoint.rpartition(":")
         self._arguments: dict[str, Any] = {
@@ -104,6 +107,9 @@ class RoutedWriter:
             "port": int(port),
             "user": account.user,
             "password": account.password,
+            # By default, PyMySQL loads all CA certificates for each attempt, which would count as outage.
+            "ssl": tls,
+            "ssl_disabled": tls is None,
             "autocommit": True,
             "connect_timeout": 1,
             "read_timeout": 2,
