@@ -116,7 +116,8 @@ async def _run_faults(sites: Sites, checker: Checker) -> bool:
 
 async def _set_policy(sites: Sites, policy: Policy) -> None:
     # With the default block period of an hour, only the first failover of a cluster would be automatic.
-    await sites.require(f"policy set {CLUSTER} --replace {policy.value} --block-period 1s --reason faults")
+    times = "--block-period 1s --stall-timeout 6s"
+    await sites.require(f"policy set {CLUSTER} --replace {policy.value} {times} --reason faults")
 
 
 def _copy_logs(directory: Path, seed: int) -> Path:

@@ -135,7 +135,7 @@ class Plan:
         if self.fault.secondary or self.overlaps or not self.lasting or not self.policy.acts:
             return False
         # A node in a site that is cut off cannot confirm the failure.
-        silent = self.fault.action in (Action.HANG, Action.VANISH, Action.CUT_SITE)
+        silent = self.fault.action in (Action.HANG, Action.VANISH, Action.CUT_SITE, Action.FREEZE_DISK)
         return self.fault.action in (Action.KILL, Action.SHUT_DOWN) or (
             silent and self.policy is not Policy.ALL_OBSERVERS
         )
