@@ -74,6 +74,8 @@ async def _run_round(sites: Sites, checker: Checker) -> None:
 
     since = time.time()
     if plan.repair or await checker.persists(lambda: checker.outage(since), _BRIEF_S, judged=False):
+        await checker.await_verdict()  # Rejoins and reconciliations need no operator.
+        await checker.check_settles()
         if await run_remedies(sites, checker):
             await checker.check_settles()
             await checker.check_health()

@@ -19,8 +19,11 @@ _PAIR: Final = "p@dc1 -> r1@dc2"
 _MARIADB: Final = Flavor.MARIADB
 _SEMI_SYNC: Final = SemiSync.DEFAULT_TIMEOUT
 _STRICT: Final = SemiSync.NO_TIMEOUT
+_MANAGED: Final = "--durability strict-cross-site --rebuild-automatically"
 
 LAYOUTS: Final = (
+    Layout("managed", stock_channels=True, fleet_policy=_MANAGED),
+    Layout("mariadb-managed", flavor=_MARIADB, option_file=OptionFile.ALL_READ_ONLY, fleet_policy=_MANAGED),
     Layout("semi-sync", semi_sync=_SEMI_SYNC),
     Layout("mariadb-stock", flavor=_MARIADB, stock_channels=True, sync_binlog=0),
     Layout("strict-privileged", semi_sync=_STRICT, privileged_clients=True),

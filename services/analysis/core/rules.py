@@ -188,7 +188,7 @@ _STALLED: Final = (when.CANNOT_COMMIT, when.IS_NO_GROUP_MEMBER)
 
 RULES: Final[tuple[Rule, ...]] = (
     # A replica that replicates has received by then all that the primary can still send.
-    Rule(FindingKind.STALLED_PRIMARY, (*_STALLED, when.IS_PRIMARY, when.STALL_TIMEOUT_OVER, when.ANY_REPLICATING)),
+    Rule(FindingKind.STALLED_PRIMARY, (*_STALLED, when.IS_ANY_PRIMARY, when.STALL_TIMEOUT_OVER, when.ANY_REPLICATING)),
     Rule(FindingKind.PRIMARY_CANNOT_COMMIT, (*_STALLED, when.IS_ANY_PRIMARY)),
     *ORCHESTRATOR_RULES,
 )

@@ -345,6 +345,7 @@ def finding_from_proto(message: analysis_pb2.Finding) -> Finding:
         calls_for_recovery=message.actionable or message.registered or bool(message.recovery),
         observation=Observation([_observer(observer) for observer in message.observers], message.observers_waiting),
         way_out=message.way_out,
+        co_primary=message.instance_type == analysis_pb2.INSTANCE_TYPE_CO_PRIMARY,
         connection_test_time=time_from_proto(message.connection_test_time)
         if message.HasField("connection_test_time")
         else None,

@@ -101,6 +101,8 @@ class Sites:
         self._start_nodes(primary, await self._serve_rebuild_hook())
         await eventually(self.is_monitored, within=_START_S, retry_on=NodeUnavailable, message=self._log_tails)
         await self.require(f"name set {primary} {CLUSTER}")
+        if self.layout.fleet_policy:
+            await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
         for site in SITES:
             host = self.network.add_host(address(site, 2))
             self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
@@ -174,7 +176,7 @@ class Sites:
         if self.layout.privileged_clients:
             grant = f"GRANT ALL ON *.* TO {self.credentials.app.user}"
             await server.sql("SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", grant)
-        if self.layout.rebuilds and not server.mariadb:
+        if not server.mariadb:
             await server.sql(
                 "SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", *rebuild_grants(self.credentials)
             )
@@ -240,7 +242,7 @@ class Sites:
 
     async def _serve_rebuild_hook(self) -> dict[str, str]:
         """Serve the hook for MariaDB on the workstation; return the settings with which nodes call it."""
-        if not self.layout.rebuilds or self.layout.flavor is not Flavor.MARIADB:
+        if self.layout.flavor is not Flavor.MARIADB:
             return {}
 
         def host_at(endpoint: str) -> DatabaseHost:

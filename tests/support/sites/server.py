@@ -58,7 +58,7 @@ class Layout:
         stock_channels: Heartbeat, timeout and retry interval of replication are the server's defaults, not 1 to 2 s.
         privileged_clients: The account of the applications has `ALL ON *.*`.
         co_primary: Replica from which the primary replicates as well; empty = none.
-        rebuilds: `primacy rebuild` works: MySQL has the grants for a clone, and MariaDB a hook.
+        fleet_policy: Options of `primacy policy set fleet`; empty = none.
     """
 
     name: str
@@ -70,7 +70,7 @@ class Layout:
     sync_binlog: int = 1
     privileged_clients: bool = False
     co_primary: str = ""
-    rebuilds: bool = True
+    fleet_policy: str = ""
 
 
 def connect(client: Host, address: str, account: Account, timeout_s: float) -> pymysql.Connection[DictCursor]:

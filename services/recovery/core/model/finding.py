@@ -51,11 +51,14 @@ class Finding:
     calls_for_recovery: bool = True
     observation: Observation = field(default_factory=Observation)
     way_out: str = ""
+    co_primary: bool = False
     connection_test_time: datetime | None = None
 
     @property
     def recovery(self) -> RecoveryKind | None:
         """The kind of its recovery; None = there is none."""
+        if self.kind == "STALLED_PRIMARY" and self.co_primary:
+            return RecoveryKind.DEAD_CO_PRIMARY
         return RecoveryKind.RECONNECT if self.connection_test_time else RECOVERABLE.get(self.kind)
 
 

@@ -1,0 +1,170 @@
+"""Bad days of three data centres: `python -m benchmarks.sites`, as root; `FLAVOR=mysql|mariadb` selects one flavour.
+
+Each site has a node, a server with stock replication timers, and an application behind an HAProxy: see
+`docs/faults.md`. Under strict durability a further application connects to the primary directly. Policy allows
+automatic rebuilds and has no block period, so one cluster goes through all cases.
+
+| metric | meaning |
+|---|---|
+| `lost_acknowledged_writes` | rows that are missing on the primary afterwards |
+| `two_writers_ms` | from the first acknowledgement of a new primary to the last one of the old primary |
+| `needless_failovers` | promotions because of a blip |
+| `write_outage_ms` | longest time without an acknowledged write that was kept |
+| `protected_again_s` | from the end of the fault until all servers replicate and the verdict is "healthy" |
+
+`MODE=endurance RUNS=50` injects so many random faults into a strict cluster, which no operator touches. It ends with 1
+if a write is lost, if two servers acknowledge, or if the checksums of the servers differ.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import random
+import signal
+import sys
+import time
+from collections.abc import AsyncIterator
+from typing import Final
+
+from primacy.recovery.v1 import health_pb2
+
+from benchmarks.report import progress, report, report_value
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor
+from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
+from tests.support.sites.application import LOCAL_PROXY
+from tests.support.sites.node import Api, NodeUnavailable
+
+BENCH: Final = "sites"
+_UNMANAGED: Final = "unmanaged"
+_STRICT: Final = "strict-cross-site"
+_CASES: Final = {
+    _UNMANAGED: ("vanish", "hang"),
+    "async": ("cut_30s",),
+    "semi-sync": ("cut_30s",),
+    _STRICT: ("cut_30s", "blip_3s", "blip_5s", "vanish", "hang", "kill"),
+}
+_DURATIONS_S: Final = {"cut_30s": 30, "blip_3s": 3, "blip_5s": 5}
+"""Other faults last until applications write to another server."""
+_PATIENCE_S: Final = 180
+
+
+async def main() -> int:
+    """Run the benchmark as the environment asks; return the exit code."""
+    is_correct = True
+    for flavor in [Flavor(os.environ["FLAVOR"])] if os.environ.get("FLAVOR") else Flavor:
+        progress(f"installing three sites with {flavor.value}")
+        layout = Layout(BENCH, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True)
+        async with deploy(layout) as sites:
+            await sites.require("setting set brake.recoveries 0 --reason benchmark")
+            await _set_policy(sites, "--block-period 1s --stall-timeout 8s --rebuild-automatically")
+            if os.environ.get("MODE") == "endurance":
+                is_correct &= await _endure(sites, int(os.environ.get("RUNS", "50")))
+            else:
+                await _run_cases(sites)
+    return int(not is_correct)
+
+
+async def _run_cases(sites: Sites) -> None:
+    for durability, cases in _CASES.items():
+        if durability != _UNMANAGED:
+            await _set_policy(sites, f"--durability {durability}")
+        for case in cases:
+            for metric, value in (await _measure(sites, case, is_strict=durability == _STRICT)).items():
+                report_value(
+                    BENCH, "cases", metric, value, case=case, durability=durability, flavor=sites.layout.flavor.value
+                )
+
+
+async def _endure(sites: Sites, fault_count: int) -> bool:
+    await _set_policy(sites, f"--durability {_STRICT}")
+    cases = random.Random(0).choices(("kill", "cut", "freeze_disk"), (2, 1, 1), k=fault_count)
+    runs = [await _measure(sites, case, is_strict=True) for case in cases]
+    facts = {"case": "endurance", "durability": _STRICT, "flavor": sites.layout.flavor.value}
+    for metric in runs[0]:
+        report(BENCH, "endurance", metric, [run[metric] for run in runs], **facts)
+
+    async def have_equal_checksums() -> bool:
+        return len({(await server.sql("CHECKSUM TABLE app.writes"))[0]["Checksum"] for server in sites.servers}) == 1
+
+    primary = await sites.primary()
+    async with primary.session("LOCK TABLES app.writes READ"):
+        await eventually(have_equal_checksums, within=30)
+        lost = {write.row for write in sites.ledger.writes} - await primary.rows()
+    report_value(BENCH, "endurance", "acknowledged_writes", len(sites.ledger.writes), lost=len(lost), **facts)
+    return not lost and not any(run["two_writers_ms"] for run in runs)
+
+
+async def _measure(sites: Sites, case: str, *, is_strict: bool) -> dict[str, float]:
+    """Inject one fault into a healthy cluster, wait until it has healed, and return the metrics."""
+    primary = await sites.primary()
+    sites.direct.address = primary.host.address if is_strict else LOCAL_PROXY
+    start_time = time.time()
+    await _await_protection(sites)
+    async with _fault(sites, case, primary):
+        if case in _DURATIONS_S:
+            await asyncio.sleep(_DURATIONS_S[case])
+        else:
+            await eventually(lambda: sites.ledger.writes[-1].server != primary.endpoint, within=_PATIENCE_S)
+    end_time = time.time()
+    await _await_protection(sites, accepts_loss=not is_strict)
+    healing_s, writes, successor = time.time() - end_time, sites.ledger.since(start_time), await sites.primary()
+    rows = await successor.rows()
+    kept_times = sorted(write.acknowledge_time for write in writes if write.row in rows and write.routed)
+    last_old = max(write.acknowledge_time for write in writes if write.server == primary.endpoint)
+    first_new = min((write.acknowledge_time for write in writes if write.server != primary.endpoint), default=last_old)
+    metrics = {
+        "lost_acknowledged_writes": sum(write.row not in rows for write in writes),
+        "two_writers_ms": max(last_old - first_new, 0) * 1000,
+        "needless_failovers": int(case.startswith("blip") and successor is not primary),
+        "write_outage_ms": max(later - earlier for earlier, later in itertools.pairwise(kept_times)) * 1000,
+        "protected_again_s": healing_s,
+    }
+    progress(f"{case} {primary}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items()))
+    return metrics
+
+
+@contextlib.asynccontextmanager
+async def _fault(sites: Sites, case: str, primary: Server) -> AsyncIterator[None]:
+    async with contextlib.AsyncExitStack() as undo:
+        match case:
+            case "kill":
+                undo.push_async_callback(primary.start)
+                await primary.kill()
+            case "hang":
+                undo.callback(primary.signal, signal.SIGCONT)
+                primary.signal(signal.SIGSTOP)
+            case "freeze_disk":
+                undo.enter_context(primary.disk.frozen())
+            case "vanish":
+                undo.enter_context(sites.network.cut_off(primary.host.address))
+            case _:
+                undo.enter_context(sites.network.cut_off(subnet(primary.site)))
+        yield
+
+
+async def _await_protection(sites: Sites, *, accepts_loss: bool = False) -> None:
+    """Wait until a new write is on all servers and the verdict is "healthy"; only a person can accept lost writes."""
+    since = time.time()
+
+    async def is_protected() -> bool:
+        health = await sites.call(Api.health)
+        if accepts_loss and health.verdict == health_pb2.VERDICT_CRITICAL:
+            await sites.command("acknowledge --all --comment exported")
+        assert health.verdict == health_pb2.VERDICT_HEALTHY, health.summary
+        primary = await sites.primary()
+        rows = {write.row for write in sites.ledger.since(since) if write.routed and write.server == primary.endpoint}
+        return all([rows & await server.rows() for server in sites.servers])
+
+    await eventually(is_protected, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+
+
+async def _set_policy(sites: Sites, options: str) -> None:
+    await sites.require(f"policy set {CLUSTER} {options} --reason benchmark")
+
+
+if __name__ == "__main__":
+    sys.exit(asyncio.run(main()))
