@@ -115,6 +115,10 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         self._app.forget(key_from_request(request.endpoint, "endpoint"))
         return pb.ForgetResponse()
 
+    async def AcknowledgeRewind(self, request: pb.AcknowledgeRewindRequest, context: Context) -> pb.AcknowledgeRewindResponse:
+        self._app.acknowledge_rewind(key_from_request(request.endpoint, "endpoint"))
+        return pb.AcknowledgeRewindResponse()
+
     async def ForgetCluster(self, request: pb.ForgetClusterRequest, context: Context) -> pb.ForgetClusterResponse:
         """Forget all instances of a cluster."""
         forgotten = self._app.forget_cluster(_required_cluster(request.cluster))

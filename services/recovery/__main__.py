@@ -343,7 +343,9 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         exports = ExportServicer(node_state, connection, settings.export_dir)
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
         logins = LoginChecks(node, reach)
-        group = GroupWatch(settings, node, feeds, logins, lambda: list(filter(None, proxies.errors.values())))
+        group = GroupWatch(
+            settings, node, feeds, logins, lambda: [*filter(None, proxies.errors.values()), *stores.errors]
+        )
         health = HealthMonitor(app, group.view)
         verdicts = HealthServicer(health, node_state.cluster_of, group.report)
         health_pb2_grpc.add_HealthServiceServicer_to_server(verdicts, server.grpc)

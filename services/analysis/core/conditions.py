@@ -27,6 +27,7 @@ PATIENCE: Final = timedelta(seconds=15)
 SECOND_READING: Final = timedelta(minutes=3)
 """The same for a comparison that needs another reading. Discovery sends 100 readings of healthy clusters a second."""
 
+_MOST_FURTHER_CAUSES: Final = 10
 _NEVER_ACCEPTED: Final = frozenset(
     {
         NoticeKind.TRANSACTIONS_LOST,
@@ -45,6 +46,7 @@ class Gap(NamedTuple):
     text: str
     remedy: str = ""
     patience: timedelta = PATIENCE
+    accepted: str = ""
 
 
 def _unread(servers: Iterable[Instance]) -> Iterator[Gap]:
@@ -69,6 +71,12 @@ def _uncompared(replica: Instance) -> Gap:
     return Gap(replica.key, "its position was not compared with that of its source yet", patience=SECOND_READING)
 
 
+def _exclusion(replica: Instance) -> str:
+    """Return how an operator has accepted that a replica cannot be compared with a source; empty = not at all."""
+    excluded = (named.key for named in replica.unread_endpoints if named.excluded and named.key in replica.sources)
+    return next((f"its source {source} is excluded from discovery" for source in excluded), "")
+
+
 def _monitored(view: ClusterView) -> Iterator[Gap]:
     yield from _unread(view.in_order())
     yield from _rejected(view.in_order(), "replicas", "dump_threads")
@@ -87,6 +95,10 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
             yield Gap(writer.key, "new sessions start read-only", "switch tx_read_only off there")
         if writer.settings is not None and writer.settings.offline_mode:
             yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there")
+        if writer.grey is not None and writer.grey.saturated:  # Probes keep their connection, so they still succeed.
+            yield Gap(
+                writer.key, "almost all its connections are in use", "raise max_connections, or end idle sessions"
+            )
     for server in view.in_order():
         if server.reading.last_check_valid and server.read_only is None:
             yield Gap(server.key, "read_only was not read")
@@ -109,7 +121,9 @@ def _replicating(view: ClusterView) -> Iterator[Gap]:
         elif server.sources and not server.replicating:
             yield Gap(server.key, "its replication threads are not all running")
         elif len(links) < len(set(server.sources)) + follows_group(server, view.reference):
-            yield Gap(server.key, "its position cannot be compared with that of its source")
+            yield Gap(
+                server.key, "its position cannot be compared with that of its source", accepted=_exclusion(server)
+            )
         else:
             # A delayed replica has nothing to apply until its delay has passed.
             delayed = any(channel.sql_delay for channel in server.channels)
@@ -122,7 +136,9 @@ def _consistent(view: ClusterView) -> Iterator[Gap]:
     for server in view.in_order():
         if not server.reading.last_check_valid:
             continue
-        if server.errant_gtid_unknown_reason:
+        if exclusion := _exclusion(server):
+            yield Gap(server.key, "its transactions cannot be compared with those of its sources", accepted=exclusion)
+        elif server.errant_gtid_unknown_reason:
             yield Gap(server.key, f"it may have errant transactions: {server.errant_gtid_unknown_reason}")
         elif server.sources or follows_group(server, view.reference):
             if not view.context.progress.get(server.key, Progress()).covered.in_time:
@@ -203,12 +219,13 @@ class Conditions:
             causes = [_false(finding, accepted, now) for finding in ordered if _contradicted(finding) is claim]
             causes += [self._unknown(claim, gap, accepted, now) for gap in ([silent] if stale else proof(view))]
             condition = _most_urgent(causes) or pb.Condition(status="STATUS_TRUE", evidence=_proven(claim, view))
+            condition.further_causes.extend(_further(causes, condition))
             conditions.append(self._dated(claim, condition, now))
         self.current = tuple(conditions)
         return self.current != before
 
     def _unknown(self, claim: Claim, gap: Gap, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
-        how = accepted.get(gap.instance, "") if gap.instance else ""
+        how = accepted.get(gap.instance, gap.accepted) if gap.instance else ""
         alarm_time = self._unproven_since.get(claim, now) + gap.patience
         pending = not how and now < alarm_time
         if pending:
@@ -231,7 +248,8 @@ class Conditions:
             self._unproven_since.setdefault(claim, now)
         if claim not in self._transitions or self._transitions[claim][0] != condition.status:
             self._transitions[claim] = condition.status, now
-        condition.type = pb.Condition.Type.Value(f"TYPE_{claim.name}")
+        for cause in (condition, *condition.further_causes):
+            cause.type = pb.Condition.Type.Value(f"TYPE_{claim.name}")
         condition.transition_time.FromDatetime(self._transitions[claim][1])
         return condition
 
@@ -260,12 +278,20 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
         severity=f"SEVERITY_{severity_of(finding).name}",
         accepted=how,
         pending=is_pending(finding, now),
+        transition_time=finding.detect_time,
     )
 
 
 def _most_urgent(causes: Sequence[pb.Condition]) -> pb.Condition | None:
     """Return the first cause that raises an alarm, else the first that will, else the first accepted one."""
     return min(causes, key=lambda cause: (bool(cause.accepted), cause.pending and not cause.accepted), default=None)
+
+
+def _further(causes: Sequence[pb.Condition], shown: pb.Condition) -> list[pb.Condition]:
+    """Return the other findings that raise an alarm; of too many, the newest."""
+    others = (cause for cause in causes if cause is not shown and cause.status == pb.Condition.STATUS_FALSE)
+    alarms = (cause for cause in others if not cause.accepted and not cause.pending)
+    return sorted(alarms, key=lambda cause: cause.transition_time.seconds)[-_MOST_FURTHER_CAUSES:]
 
 
 def _about(key: InstanceKey | None, text: str) -> str:

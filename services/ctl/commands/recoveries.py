@@ -11,6 +11,7 @@ from functools import partial
 from typing import Annotated, Final
 
 import typer
+from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import notification_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
@@ -23,7 +24,7 @@ from services.ctl.arguments import (
     parse_seconds,
     parse_uuid,
 )
-from services.ctl.client import NOTIFICATIONS, RECOVERY, Suite, known_nodes
+from services.ctl.client import DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import Line, bad, good, line, strong, warn
@@ -243,6 +244,9 @@ async def acknowledge(
     everything: Annotated[
         bool, typer.Option("--all", help="All recoveries; this also releases the brake on automatic recoveries.")
     ] = False,
+    rewind: Annotated[
+        bool, typer.Option("--rewind", help="Instead of recoveries, the finding primary-rewound of HOST:PORT.")
+    ] = False,
     owner: Annotated[str, typer.Option(help="Your name; default: USER@HOST.")] = "",
 ) -> None:
     """Acknowledge recoveries, so that they do not block others.
@@ -252,10 +256,23 @@ async def acknowledge(
     """
     request = _request(target, cluster, everything=everything)
     request.owner, request.comment = owner or requester(), comment
+    if rewind:
+        await _acknowledge_rewind(session, target, request.owner, comment)
+        return
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
     answer = await session.suite.first(RECOVERY.call(lambda stub: stub.Acknowledge, request))
     session.show(lambda: [line(f"newly acknowledged: {answer.count}")], answer)
+
+
+async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, comment: str) -> None:
+    """Clear the finding on every node: each has its own record."""
+    request = discovery_pb2.AcknowledgeRewindRequest(endpoint=parse_endpoint(server), owner=owner, reason=comment)
+    call = DISCOVERY.call(lambda stub: stub.AcknowledgeRewind, request, passed_on=False)
+    for answer in await session.suite.every(call, await known_nodes(session.suite)):
+        if answer.error is not None:
+            raise CtlError(f"not acknowledged on {answer.node}: {answer.error}", answer.error.exit_code)
+    session.show(lambda: [line(good("acknowledged"), ": ", strong(server))], {"acknowledged": server})
 
 
 def _request(target: str, cluster: str, *, everything: bool) -> policy_pb2.AcknowledgeRequest:

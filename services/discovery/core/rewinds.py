@@ -7,6 +7,7 @@ file lists the transactions that it had at that time.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -15,6 +16,7 @@ from typing import Final
 from services.discovery.core.replica_reports import Rows
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, Rewind
 
 _ROUNDING: Final = timedelta(seconds=2)
@@ -31,11 +33,38 @@ def has_restarted(old: Instance, new: Instance) -> bool:
     return new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
 
 
-def select_log_head(old: Instance, new: Instance) -> str:
+def needs_log_sizes(old: Instance, new: Instance) -> bool:
+    """Return whether the head of the current file proves nothing: it has no GTIDs, or may be newer than the restart."""
+    before, after = old.binlog_position, new.binlog_position
+    return bool(before and after and (not old.executed_gtid_set or after.file != _next_file(before.file)))
+
+
+def truncated_log_end(old: Instance, logs: Rows) -> BinlogPosition | None:
+    """Return the end of the file that a server wrote before a restart, if `SHOW BINARY LOGS` shows it to be shorter."""
+    before = old.binlog_position
+    ends = (BinlogPosition(str(row["Log_name"]), int(row["File_size"])) for row in logs)
+    # A file that was deleted by hand has the size 0.
+    return next((end for end in ends if before and end.file == before.file and 0 < end.position < before.position), None)
+
+
+def select_log_head(restarted: Instance) -> str:
     """Return the statement for the head of the binary log of a server that has restarted; empty = none is needed."""
-    if new.binlog_position is None or len(new.executed_gtid_set) > _LONGEST_SET or not has_restarted(old, new):
+    start = _log_start(restarted)
+    if start is None or len(restarted.executed_gtid_set) > _LONGEST_SET:
         return ""
-    return f"SHOW BINLOG EVENTS IN {literal(new.binlog_position.file)} LIMIT 3"
+    return f"SHOW BINLOG EVENTS IN {literal(start.file)} LIMIT 3"
+
+
+def _log_start(restarted: Instance) -> BinlogPosition | None:
+    """Return the start of the earliest file that a server is known to have created since its restart."""
+    current, truncated = restarted.binlog_position, restarted.truncated_log_end
+    if current is None:
+        return None
+    return BinlogPosition(_next_file(truncated.file) if truncated and truncated.file != current.file else current.file, 0)
+
+
+def _next_file(file: str) -> str:
+    return re.sub(r"(?<=\.)\d{1,19}$", lambda number: f"{int(number[0]) + 1:06d}", file)
 
 
 def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
@@ -74,10 +103,11 @@ def rewind_of(
 
 def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Rewind | None:
     if not old.executed_gtid_set:
-        return Rewind(now) if _log_went_back(old, new) else None
+        is_truncated = has_restarted(old, new) and new.truncated_log_end is not None
+        return Rewind(now) if is_truncated or _log_went_back(old, new) else None
     had, kept = [old.executed_gtid_set], new.executed_gtid_set
-    if has_restarted(old, new) and new.restart_gtid_set is not None and new.binlog_position is not None:
-        kept, file_start = new.restart_gtid_set, replace(new.binlog_position, position=0)
+    if has_restarted(old, new) and new.restart_gtid_set is not None and (file_start := _log_start(new)):
+        kept = new.restart_gtid_set
         # The last transactions before a crash may be known only from replicas that have not reconnected yet.
         had += [
             channel.received_gtid_set

@@ -136,6 +136,10 @@ class Topology:
                 return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))
         return self._update(result.outcome, now, reading)
 
+    def clear_rewind(self, key: InstanceKey, now: datetime) -> Delta:
+        self._rewinds[key] = None
+        return self._publish((key,), now)
+
     def _is_primary(self, instance: Instance) -> bool:
         cluster = self.clusters.get(instance.cluster_id)
         return cluster is not None and cluster.primary == instance.key

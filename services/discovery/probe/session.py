@@ -14,7 +14,7 @@ from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
-from services.discovery.core.rewinds import gtids_at_start, has_restarted, select_log_head
+from services.discovery.core.rewinds import gtids_at_start, has_restarted, needs_log_sizes, select_log_head, truncated_log_end
 from services.discovery.core.statements import MANDATORY, further_statements, gap, remedy, statements_for
 from services.discovery.ports import Clock
 from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause
@@ -247,19 +247,17 @@ class Session:
         )
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
-        if fresh and not self._hanging and (select_head := select_log_head(self._last, seen)):
-            asked["binlog_head"] = select_head
         cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
         further = self._run(connection, asked) if asked else {}
-        events, log_head = further.pop("binlog_events", ()), further.pop("binlog_head", ())
+        events = further.pop("binlog_events", ())
         activity = further.pop("disk_activity", ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, deep=deep)
         if fresh and has_restarted(self._last, seen):
-            seen = altered(seen, restart_gtid_set=gtids_at_start(seen, log_head))
+            seen = self._with_state_at_start(connection, seen)
         seen = self._writes.observe(seen, events, self._clock.utc_now())
         seen = self._commits.observe(self._last, seen, cause, activity, self._clock.utc_now())
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
@@ -290,6 +288,17 @@ class Session:
         if len(self._hanging) >= (1 if is_replica else _MOST_HANGING):
             problem = f"an earlier probe still hangs in session {self._hanging[0]}: check the server's disk"
             raise ServerTimeout(str(self.key), 0, problem)
+
+    def _with_state_at_start(self, connection: MysqlConnection, restarted: Instance) -> Instance:
+        """Return a server with what its binary log shows about the moment of its restart."""
+
+        def read(name: str, statement: str) -> Sequence[Row]:
+            return self._run(connection, {name: statement}).get(name, ()) if statement and not self._hanging else ()
+
+        logs = read("binlog_sizes", "SHOW BINARY LOGS") if needs_log_sizes(self._last, restarted) else ()
+        restarted = altered(restarted, truncated_log_end=truncated_log_end(self._last, logs))
+        log_head = read("binlog_head", select_log_head(restarted))
+        return altered(restarted, restart_gtid_set=gtids_at_start(restarted, log_head))
 
     def _has_new_replicas(self, replicas: Sequence[Row]) -> bool:
         """Return whether the replicas that read the binary log must be told apart from others (again)."""

@@ -1,4 +1,4 @@
-"""Checks with fresh logins that recovery's account would work in a failover. Changes no server.
+"""Checks with fresh logins that the accounts of recovery and replication would work in a failover. Changes no server.
 
 Each cluster has a turn once a minute, and sooner after a failure or a change. A turn covers all servers of the cluster.
 In a fleet that is too large for that, it covers those that failed or were checked longest ago.
@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.core.health.accounts import ReplicationUser, account_problems, select_replication_users
 from services.recovery.core.health.readiness import (
     key_changed,
     login_failed,
@@ -61,6 +62,12 @@ class _ClusterLogins:
     failed_turns: int = 0
     checked_s: dict[InstanceKey, float] = field(default_factory=dict)
     problems: dict[InstanceKey, Condition] = field(default_factory=dict)
+    users: dict[InstanceKey, list[ReplicationUser]] = field(default_factory=dict)
+    account_problem: Condition | None = None
+
+    @property
+    def problem(self) -> Condition | None:
+        return self.problems[min(self.problems)] if self.problems else self.account_problem
 
 
 class LoginChecks:
@@ -82,8 +89,7 @@ class LoginChecks:
     @property
     def problems(self) -> dict[str, Condition]:
         """The first problem of each cluster that has one."""
-        failed = ((cluster_id, logins.problems) for cluster_id, logins in self._clusters.items() if logins.problems)
-        return {cluster_id: problems[min(problems)] for cluster_id, problems in failed}
+        return {cluster_id: problem for cluster_id, logins in self._clusters.items() if (problem := logins.problem)}
 
     async def run(self) -> NoReturn:
         """Check clusters until cancelled."""
@@ -121,6 +127,7 @@ class LoginChecks:
                 logins.basis, logins.valid_until_s = (accounts, password), 0.0
                 logins.due_s = min(logins.due_s, now_s)
                 logins.problems = {key: problem for key, problem in logins.problems.items() if key in accounts}
+                logins.users.clear()
             await asyncio.sleep(0)
 
     def _is_checked(self, server: Instance) -> bool:
@@ -142,22 +149,24 @@ class LoginChecks:
             logins.servers, key=lambda server: (server.key not in logins.problems, logins.checked_s.get(server.key, 0))
         )
         for server in servers[: max(1, int(share * len(servers)))]:
-            problem = await self._check(server, threads)
+            result = await self._check(server, threads)
             if logins.basis is not basis:
                 break
             logins.checked_s[server.key] = time.monotonic()
             logins.problems.pop(server.key, None)
-            if problem is not None:
-                logins.problems[server.key] = problem
+            if isinstance(result, Condition):
+                logins.problems[server.key] = result
                 break  # Further refused logins would add nothing, and count towards a lock of the account.
+            logins.users[server.key] = result
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
-            logins.due_s += _RETRY_S * 2 ** min(logins.failed_turns, 3) if logins.problems else period_s
-            logins.failed_turns = logins.failed_turns + 1 if logins.problems else 0
+            logins.account_problem = next(account_problems(logins.servers, logins.users), None)
+            logins.due_s += _RETRY_S * 2 ** min(logins.failed_turns, 3) if logins.problem else period_s
+            logins.failed_turns = logins.failed_turns + 1 if logins.problem else 0
             logins.valid_until_s = now_s + 3 * period_s
 
-    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | None:
+    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | list[ReplicationUser]:
         now_s = time.monotonic()
         self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
         await asyncio.sleep(self._next_login_s - now_s)
@@ -168,7 +177,7 @@ class LoginChecks:
             limit.end()
             session.abort()
 
-    def _log_in(self, session: FencedSession, server: Instance, limit: TimeLimit) -> Condition | None:
+    def _log_in(self, session: FencedSession, server: Instance, limit: TimeLimit) -> Condition | list[ReplicationUser]:
         limit.begin(session.abort)
         try:
             with session:
@@ -179,13 +188,19 @@ class LoginChecks:
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
                 if lacks_replication_account(session, self._settings.credentials, server):
                     return replication_account_missing(self._node.name, server.key)
+                rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
+                return [ReplicationUser.of(row) for row in rows]
         except KeyRefused:
             return key_changed(self._node.name, server.key)
         except MysqlError as error:
             return login_failed(self._node.name, server.key, describe(error))
-        except (LookupError, ValueError, OSError) as error:  # One server must not end the checks of the others.
+        except (
+            LookupError,
+            TypeError,
+            ValueError,
+            OSError,
+        ) as error:  # One server must not end the checks of the others.
             return login_failed(self._node.name, server.key, f"{type(error).__name__}: {error}")
-        return None
 
 
 def _accounts_of(server: Instance) -> object:

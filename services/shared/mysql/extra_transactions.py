@@ -42,6 +42,24 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     return ",".join(pieces)
 
 
+def written_as_replica(replica: Instance, primary: Instance) -> str:
+    """Return the newest GTIDs that a MariaDB replica wrote itself while this server was the primary, by domain.
+
+    A primary that was made from a backup does not know every former writer. But it has replicated nothing beyond its
+    replica position, so a later transaction that its binary log lacks never reached it.
+    """
+    own, upstream = replica.mariadb_gtid_state, primary.mariadb_gtid_state
+    if own is None or upstream is None:
+        return ""
+    logged = newest_by_server(upstream.binlog_state)
+    replicated = {domain: last for (domain, _), last in newest_by_server(upstream.replica_position).items()}
+    return ",".join(
+        f"{domain}-{writer}-{last}"
+        for (domain, writer), last in newest_by_server(own.binlog_state).items()
+        if writer == replica.server_id and last > max(logged.get((domain, writer), 0), replicated.get(domain, 0))
+    )
+
+
 def _newest_known(server: Instance) -> dict[tuple[int, int], int]:
     """Return the newest transaction of each domain and writer that a server is known to have had.
 

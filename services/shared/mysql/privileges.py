@@ -84,11 +84,14 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
 
 
 def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Dialect) -> tuple[str, ...]:
-    """Return the privileges for some tasks that the rows of `SHOW GRANTS` lack; none if the account `has_role`."""
+    """Return the privileges for some tasks that the rows of `SHOW GRANTS` lack.
+
+    The grants of the session itself include those of its active roles; `SHOW GRANTS FOR` an account does not.
+    """
     matches = filter(None, map(_GLOBAL.match, grants))
     names = (name.strip().upper() for match in matches for name in match["privileges"].split(","))
     held = {_SYNONYMS.get(name, name) for name in names}
-    if has_role(grants) or "ALL PRIVILEGES" in held:
+    if "ALL PRIVILEGES" in held:
         return ()
     if "SUPER" in held and dialect.super_covers_parts:
         held |= _PARTS_OF_SUPER
@@ -96,7 +99,7 @@ def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Di
 
 
 def has_role(grants: Sequence[str]) -> bool:
-    """Return whether `SHOW GRANTS` includes a role: then the missing privileges cannot be determined."""
+    """Return whether `SHOW GRANTS` names a role."""
     return any(" ON " not in grant.upper() for grant in grants)
 
 

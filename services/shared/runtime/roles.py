@@ -52,7 +52,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.discovery.v1.DiscoveryService": {
         _V: "GetInstance ListInstances GetCluster ListClusters Resolve ListHistory Inspect "
         "GetDiscoveryStatus GetTopology WatchTopology ListNames",
-        _O: "Discover DiscoverMany Refresh Forget ForgetCluster ClearNames",
+        _O: "Discover DiscoverMany Refresh Forget ForgetCluster AcknowledgeRewind ClearNames",
     },
     "primacy.analysis.v1.AnalysisService": {
         _V: "ListFindings WatchFindings ListChanges WatchVerdicts Explain Preflight",

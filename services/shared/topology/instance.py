@@ -171,6 +171,7 @@ class Instance(Value, frozen=True):
     commit_wait: CommitWait | None = None
     """When it was last seen to commit a client's write although it is read-only; None = it does not do so now."""
     restart_gtid_set: str | None = None
+    truncated_log_end: BinlogPosition | None = None
     rewind: Rewind | None = None
     unread_endpoints: tuple[UnreadEndpoint, ...] = ()
     shares_uuid: bool = False

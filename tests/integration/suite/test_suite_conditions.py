@@ -83,6 +83,7 @@ async def return_from_snapshot(node: SuiteNode, fleet: Fleet, snapshot: Path) ->
     side = "source" if primary.flavor is Flavor.MYSQL else "master"
     await primary.execute("SET GLOBAL read_only = OFF", f"SET GLOBAL rpl_semi_sync_{side}_enabled = OFF")
     await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({number})" for number in range(10, 15)))
+    await primary.execute("FLUSH BINARY LOGS")
     for server in fleet.replicas:
         await server.execute("START REPLICA")
     node.signal(signal.SIGCONT)

@@ -11,8 +11,15 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.shared.topology.channel import BinlogPosition
-from services.shared.topology.instance import Downtime, Instance, Rewind
-from services.shared.topology.server import Flavor, GreyState, SemiSync, ServerSettings, WriteProbeState
+from services.shared.topology.instance import Downtime, Instance, Rewind, UnreadEndpoint
+from services.shared.topology.server import (
+    Flavor,
+    GreyState,
+    MariadbGtidState,
+    SemiSync,
+    ServerSettings,
+    WriteProbeState,
+)
 from tests.unit.analysis.builders import START, State, a_primary, a_replica, a_topology, at, with_channel
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -110,6 +117,7 @@ def test_commit_that_waits_for_acknowledgements_is_not_errant(analyst: Analyst) 
     "changes",
     [
         {"grey": GreyState(WriteProbeState.BLOCKED)},
+        {"grey": GreyState(saturated=True)},
         {"tx_read_only": True},
         {"settings": ServerSettings(offline_mode=True)},
     ],
@@ -149,3 +157,36 @@ def test_forgotten_cluster_is_sent_without_conditions(analyst: Analyst) -> None:
     assert changes is not None
     assert [(cluster.cluster_id, len(cluster.conditions)) for cluster in changes.clusters] == [("c1", 0)]
     assert not analyst.everything().clusters
+
+
+@pytest.mark.parametrize(
+    ("upstream", "is_errant"),
+    [
+        pytest.param(MariadbGtidState("", "0-1-90"), True, id="first-primary"),
+        pytest.param(MariadbGtidState("0-3-40", "0-3-40,0-1-90"), True, id="written-after-the-promotion"),
+        pytest.param(MariadbGtidState("", "0-7-50,0-1-90"), False, id="former-primary"),
+        pytest.param(MariadbGtidState("0-7-50", "0-1-90"), False, id="successor-logs-no-replica-updates"),
+        pytest.param(MariadbGtidState("0-3-70", "0-1-90"), False, id="primary-from-a-later-backup"),
+    ],
+)
+def test_overtaken_write_to_a_mariadb_replica(analyst: Analyst, upstream: MariadbGtidState, *, is_errant: bool) -> None:
+    own = MariadbGtidState("0-1-90", "0-7-50,0-1-90")
+    writer = replace(replica(0, 90, 90, "mariadb"), server_id=7, mariadb_gtid_state=own)
+    reasons = untrue(analyst, 0, replace(primary(0, 90, "mariadb"), mariadb_gtid_state=upstream), writer)
+    assert reasons == ({"consistent": "errant-transactions pending"} if is_errant else {})
+
+
+def test_excluded_second_source_is_accepted(analyst: Analyst) -> None:
+    server, foreign = replica(0, 7, 7), a_replica(9).key
+    channels = (*server.channels, replace(server.channels[0], name="foreign", source=foreign, source_uuid=""))
+    server = replace(server, channels=channels, unread_endpoints=(UnreadEndpoint(foreign, excluded=True),))
+    assert set(untrue(analyst, 0, primary(0, 7), server).values()) == {"no-evidence accepted"}
+
+
+def test_second_cause_has_its_own_time(analyst: Analyst) -> None:
+    for now, state in ((0, ()), (100, (State.STOPPED,)), (120, (State.STOPPED,))):
+        stopped = (a_replica(1, State.STOPPED, seconds=now), a_replica(2, *state, seconds=now))
+        untrue(analyst, now, a_primary(seconds=now), *stopped, a_replica(3, seconds=now))
+    replicating = analyst.everything().clusters[0].conditions[2]
+    (further,) = replicating.further_causes
+    assert further.transition_time.seconds - replicating.transition_time.seconds == 100

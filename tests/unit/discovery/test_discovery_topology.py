@@ -435,3 +435,16 @@ def test_rewind_of_a_primary_is_recorded(after: Instance, lost: str | None) -> N
     topology.apply(result(after, at_s=60))
     rewind = topology.instances[after.key].rewind
     assert (None if rewind is None else rewind.gtid_set.partition(":")[2]) == lost
+    topology.clear_rewind(after.key, at(61))
+    assert topology.instances[after.key].rewind is None
+    topology.apply(result(after, at_s=62))
+    assert topology.instances[after.key].rewind is None
+
+
+def test_rewind_without_gtids_shows_as_a_shorter_file() -> None:
+    topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=""))
+    end = BinlogPosition("binlog.000002", 7)
+    topology.apply(result(replace(running(P, 60, 5, 3, 12), executed_gtid_set="", truncated_log_end=end), at_s=60))
+    assert topology.instances[P.key].rewind is not None
+
+

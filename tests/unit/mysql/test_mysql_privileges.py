@@ -35,7 +35,7 @@ TO = "TO `primacy`@`%`"
             ("RELOAD", "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN"),
             id="a right on one schema is none",
         ),
-        pytest.param(MYSQL, [f"GRANT USAGE ON *.* {TO}", f"GRANT `admin`@`%` {TO}"], (), id="a role may give them"),
+        pytest.param(MYSQL, [f"GRANT SUPER ON *.* {TO}", f"GRANT `admin`@`%` {TO}"], ("RELOAD",), id="inactive role"),
         pytest.param(MYSQL_5_7, [f"GRANT RELOAD ON *.* {TO}"], ("SUPER",), id="undivided"),
         pytest.param(
             MARIADB_11,

@@ -13,6 +13,7 @@ from primacy.consensus.v1.registry_pb2 import Setting
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.clients.nodes import hook_problems
+from services.recovery.core.health.accounts import ReplicationUser, account_problems
 from services.recovery.core.health.group import GroupView, why_blind
 from services.recovery.core.health.readiness import login_failed
 from services.recovery.core.health.verdict import OF_ANALYSIS
@@ -21,7 +22,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.health import HealthMonitor
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.server import SemiSync
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
@@ -163,3 +164,63 @@ async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy()
     assert list((await anext(watch)).removed_cluster_ids) == [CLUSTER]
     assert await scene.verdict(after_s=5) == pb.VERDICT_UNKNOWN
     await watch.aclose()
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"sql_delay": timedelta(hours=1), "executed": 50}, ""),
+        ({"log_bin": False}, ""),
+        ({"gtid_positioning": False}, "replica-would-be-lost"),
+        ({"server_id": replica("a").server_id}, "replica-would-be-lost"),
+    ],
+)
+@pytest.mark.parametrize("received", [90, 100, 110])
+async def test_lost_replica_counts_in_any_order_of_readings(
+    changes: dict[str, Any], reason: str, received: int
+) -> None:
+    scene = Scene()
+    replicas = [
+        replica(name, count, io_state=ThreadState.ON, read_position=BinlogPosition("binlog.000001", count), **more)
+        for name, count, more in (("a", 100, {}), ("b", received, changes))
+    ]
+    scene.state.change_topology(2, replicas, (), (), ())
+    await scene.verdict()
+    assert scene.ready.reason == reason, scene.ready
+
+
+async def test_second_obstacle_becomes_an_alarm_of_its_own() -> None:
+    scene = Scene()
+    scene.node.apply_registry(Setting(name="recoveries", value="off"))
+    await scene.verdict()
+    scene.node.apply_registry(policy_item(FLEET, fence_required=True))
+    for is_pending in (True, False):
+        await scene.verdict(after_s=60)
+        assert (scene.ready.further_causes[-1].reason, scene.ready.further_causes[-1].pending) == (
+            "no-fencing-hook",
+            is_pending,
+        )
+
+
+REPL = ReplicationUser("repl", "aaaa", password_age_s=900, connection_age_s=500)
+ROTATED = REPL._replace(password_age_s=5)
+
+
+@pytest.mark.parametrize(
+    ("on_primary", "on_candidate", "reasons"),
+    [
+        pytest.param([REPL], [REPL._replace(digest=None)], [], id="salted"),
+        pytest.param([REPL, ROTATED], [REPL], [], id="account-for-a-new-host"),
+        pytest.param([ROTATED], [REPL], ["replication-password-changed"], id="rotated"),
+        pytest.param([], [REPL], ["replication-account-unusable"], id="dropped"),
+        pytest.param([REPL], [ReplicationUser("root")], ["replication-account-unusable"], id="only-on-the-primary"),
+        pytest.param([REPL], [REPL._replace(digest="bbbb")], ["replication-password-differs"], id="not-replicated"),
+    ],
+)
+def test_replicas_need_their_account_on_each_candidate(
+    on_primary: list[ReplicationUser], on_candidate: list[ReplicationUser], reasons: list[str]
+) -> None:
+    settings = ChannelSettings(user="repl")
+    servers = [primary(), replica("a", settings=settings), replica("b", settings=settings, log_bin=False)]
+    problems = account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
+    assert [problem.reason for problem in problems] == reasons

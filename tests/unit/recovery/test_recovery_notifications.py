@@ -151,6 +151,12 @@ def test_one_outage_is_one_message_and_a_later_problem_is_another() -> None:
     assert events([], [], alarms, START + HOUR) == ["server-down db3:3306", "server-down db4:3306"]
 
 
+def test_cause_behind_an_older_one_has_its_own_message() -> None:
+    first = alarm("db3:3306")
+    first.further_causes.extend([alarm("db4:3306"), alarm("db5:3306", START + HOUR)])
+    assert events([], [], [first], START + HOUR) == ["server-down db3:3306", "server-down db5:3306"]
+
+
 def test_loss_of_quorum_reaches_the_targets_of_every_cluster() -> None:
     fleet = FleetHealth(conditions=[problem(Condition.TYPE_QUORUM, "no-quorum", "no leader", "start nodes")])
     fleet.conditions[0].transition_time.FromDatetime(START)

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 
 from services.analysis.core.registry import Consequences, EndedRecovery
 from services.analysis.core.view import ClusterView, Seen
+from services.shared.mysql.extra_transactions import written_as_replica
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -136,7 +137,8 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         else:
             first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or rebuild"
             first += " the replicas"
-        yield Seen(server.key, text, f"{first}; then {start_afresh(server.key)}", rewind.gtid_set)
+        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --comment WHY`"
+        yield Seen(server.key, text, remedy, rewind.gtid_set)
 
 
 def start_afresh(key: InstanceKey) -> str:
@@ -159,6 +161,23 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
         if errant and instance.key not in with_losses:
             remedy = f"`primacy errant export {instance.key}` shows them; `primacy rebuild {instance.key}` removes them"
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
+        elif not errant and instance.key not in with_losses and (newest := _overtaken_write(instance, view)):
+            remedy = (
+                f"its binary log has them under server id {instance.server_id}; rebuild it if they changed data;"
+                " otherwise stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
+            )
+            yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", remedy)
+
+
+def _overtaken_write(replica: Instance, view: ClusterView) -> str:
+    """Return the last write to a MariaDB replica, which its position hides once it has applied a later transaction."""
+    primary = view.primary
+    if primary is None or not primary.leads or primary.sources or replica.group or len(view.sources[replica.key]) != 1:
+        return ""
+    try:
+        return written_as_replica(replica, primary)
+    except ValueError:
+        return ""
 
 
 def _errant_by_lineage(instance: Instance, view: ClusterView) -> str:

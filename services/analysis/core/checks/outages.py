@@ -433,7 +433,8 @@ def detached(view: ClusterView) -> Iterator[Seen]:
             remedy = f"`primacy reattach {instance.key}`, or `primacy rejoin {instance.key}`"
             yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
         else:
-            yield Seen(instance.key, "it has no source", f"`primacy rejoin {instance.key}`")
+            forget = f"if it was removed on purpose: `primacy forget {instance.key}`"
+            yield Seen(instance.key, "it has no source", f"`primacy rejoin {instance.key}`; {forget}")
 
 
 _OWN_THREADS: Final = (broken, not_receiving, not_applying)

@@ -200,7 +200,7 @@ def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[T
         if account.grants is None:
             return subject.unread(GRANTS)
         lacking = missing_privileges(account.grants, tasks, subject.dialect)
-        if not lacking and has_role(account.grants):
+        if lacking and has_role(account.grants):
             return Undecided(f"{account.name} has a role, whose privileges are not checked")
         if not lacking:
             return None

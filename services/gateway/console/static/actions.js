@@ -392,3 +392,12 @@ export const cancel = (id, title) =>
     isRisky: true,
     run: ({ reason }) => call('RecoveryService/CancelRecovery', { recovery_id: id, reason, requested_by: operator() }),
   });
+
+export function acknowledgeRewind(name) {
+  return DIALOG({
+    title: `Acknowledge the rewind of ${name}`,
+    text: 'Compare the data first: positions no longer show which servers have other rows.',
+    verb: 'Acknowledge',
+    run: ({ reason }) => call('DiscoveryService/AcknowledgeRewind', { endpoint: targetOf(name).instance, owner: operator(), reason }),
+  });
+}

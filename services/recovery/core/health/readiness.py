@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import reduce
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -16,14 +17,18 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.relocation import is_group_member
+from services.recovery.core.positions import channel_from
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.procedures.machine import SideEffects
 from services.recovery.core.situation import Situation
+from services.shared.mysql.gtid import difference
 from services.shared.registry.policy import LossRule, Mode, Policy
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import GroupMemberState
+from services.shared.topology.value import altered
 
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NOT_REHEARSED: Final = not_ready(
@@ -57,6 +62,8 @@ def rehearse(situation: Situation, side_effects: SideEffects) -> DryRun:
     renewed = [with_age(server, outdated=False) for server in situation.cluster if server.reading.outdated]
     if renewed:
         situation = replace(situation, snapshot=situation.snapshot.with_instances(renewed))
+    if levelled := list(_levelled(situation)):
+        situation = replace(situation, snapshot=situation.snapshot.with_instances(levelled))
     reading, primary = situation.primary.reading, situation.failed
     now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
     situation = replace(situation, kind=kind_if_dead(situation), now=now, automatic=True)
@@ -75,6 +82,40 @@ def rehearse(situation: Situation, side_effects: SideEffects) -> DryRun:
     evidence = f"a primary that hangs or is cut off would not be replaced: {silence.refusal_reason}"
     remedy = "set a strict durability, require a fence by a hook, or relax the loss rule"
     return DryRun(crash, not_ready("silent-primary-refused", evidence, remedy, primary))
+
+
+def _levelled(situation: Situation) -> Iterator[Instance]:
+    """Yield the connected replicas as if they had been read at the same moment.
+
+    Under load, the one that was read last seems to be seconds ahead. `Replicating` reports one that really is behind.
+    """
+    connected = [
+        (replica, channel)
+        for replica in situation.direct_replicas
+        if replica.reading.last_check_valid and replica.flavor is situation.primary.flavor
+        if (channel := channel_from(replica, situation.failed)) and channel.io_state is ThreadState.ON
+    ]
+    positions = {channel.read_position for _, channel in connected if channel.read_position}
+    if len(positions) < 2:
+        return
+    newest = reduce(lambda first, second: first if first.follows(second) else second, positions)
+    sets = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
+    received = difference(situation.primary.flavor, sets)
+    for replica, channel in connected:
+        level = altered(channel, read_position=newest, received_gtid_set=received)
+        yield altered(replica, channels=tuple(level if other is channel else other for other in replica.channels))
+
+
+def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
+    """Yield the replicas that work now and would not after a failover; other conditions report the rest."""
+    reasons = {candidate.instance: candidate.reason for candidate in failover.candidates}
+    for replica in members:
+        is_excused = replica.downtime or replica.maintenance or replica.reading.has_failed
+        if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
+            why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
+            evidence = f"a failover to {failover.chosen} would leave {replica.key} without a source: {why}"
+            remedy = f"`primacy preflight {failover.failed}` shows what to change; a downtime of the replica accepts it"
+            yield not_ready("replica-would-be-lost", evidence, remedy, replica.key)
 
 
 def failover_ready(
@@ -105,6 +146,7 @@ def failover_ready(
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
         problems.append((dry_run and dry_run.refusal) or _NOT_REHEARSED)
     else:
+        problems += _lost_replicas(dry_run.plan, members)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a dry run promotes {dry_run.plan.chosen}" + (f"; {lost} could not replicate from it" if lost else "")
     condition = condition_of(Condition.TYPE_FAILOVER_READY, problems, proof)

@@ -19,6 +19,7 @@ PENDING_FOR: Final = timedelta(seconds=5)
 """Long enough for an election, the restart of a service, or the second attempt of a login."""
 _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 """The limit while another condition is pending: a replica that restarts is also missing as a candidate."""
+_MOST_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
@@ -55,10 +56,14 @@ def problem(
 
 def condition_of(condition_type: Condition.Type.ValueType, problems: Iterable[Condition], proof: str) -> Condition:
     """Return a copy of the first of the worst problems of a type; without one, a true condition with its proof."""
-    worst = max((cause for cause in problems if cause.type == condition_type), key=verdict_of, default=None)
-    if worst is None:
+    causes = sorted((cause for cause in problems if cause.type == condition_type), key=verdict_of, reverse=True)
+    if not causes:
         return Condition(type=condition_type, status=Condition.STATUS_TRUE, evidence=proof)
-    return deepcopy(worst)
+    worst, *others = map(deepcopy, causes[: 1 + _MOST_FURTHER_CAUSES])
+    for cause in (worst, *others):  # A condition of the group may be a problem of a cluster.
+        del cause.further_causes[:]
+    worst.further_causes.extend(cause for cause in others if cause.status == Condition.STATUS_FALSE)
+    return worst
 
 
 def verdict_of(condition: Condition) -> pb.Verdict.ValueType:
@@ -107,6 +112,12 @@ def dated(
         result.transition_time.FromDatetime(since if before.pending or before.status == condition.status else now)
         period = _CONSEQUENCE_PENDING_FOR if any(cause.pending for cause in causes) else PENDING_FOR
         result.pending = before.pending and timedelta() <= now - since < period
+    known_causes = (*before.further_causes, before) if before else ()
+    for further in result.further_causes:
+        same = (known for known in known_causes if (known.reason, known.instance) == (further.reason, further.instance))
+        since = next((known.transition_time.ToDatetime(UTC) for known in same), now)
+        further.transition_time.FromDatetime(since)
+        further.pending = now - since < _CONSEQUENCE_PENDING_FOR
     return result
 
 

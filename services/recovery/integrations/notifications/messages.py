@@ -190,6 +190,16 @@ def of_lost_quorum(fleet: health_pb2.FleetHealth, now: datetime) -> Notification
     return replace(of_condition(quorum), severity=Severity.CRITICAL, event=event, leaderless=True)
 
 
+def _causes(conditions: Sequence[Condition]) -> Iterator[Condition]:
+    """Yield conditions, then the further causes of their alarms that concern another server or began much later."""
+    yield from conditions
+    for condition in conditions:
+        for cause in condition.further_causes if verdict_of(condition) > health_pb2.VERDICT_PENDING else ():
+            is_later = _begin_of(cause) - _begin_of(condition) >= _CONSEQUENCE
+            if is_later or _server_of(cause) not in ("", _server_of(condition)):
+                yield cause
+
+
 def _alarms(conditions: Iterable[Condition]) -> list[Condition]:
     """Return the worst condition of each outage: one failure makes several false at about the same time."""
     alarms: list[Condition] = []
@@ -260,7 +270,7 @@ def current_events(
         if blocked_finding.since_time is not None and now - blocked_finding.since_time >= BLOCKED_AFTER
     )
     covered = _covered(known, now)
-    worst_last = sorted(fleet.conditions, key=verdict_of)
+    worst_last = sorted(_causes(fleet.conditions), key=verdict_of)
     of_group = {alarm.reason: alarm for alarm in worst_last if verdict_of(alarm) > health_pb2.VERDICT_PENDING}
 
     def is_news(alarm: Condition) -> bool:
@@ -278,7 +288,7 @@ def current_events(
             of_condition(alarm, cluster.name)
             for cluster in clusters
             if cluster.verdict > health_pb2.VERDICT_PENDING
-            for alarm in _alarms(filter(is_news, cluster.conditions))
+            for alarm in _alarms(filter(is_news, _causes(cluster.conditions)))
         ),
     ]
 

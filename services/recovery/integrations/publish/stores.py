@@ -73,6 +73,8 @@ class StorePublisher:
         self._logged_problems: dict[str, str] = {}
         self.right = False
         """Whether all entries were correct at the last comparison."""
+        self.error = ""
+        """Why an entry could not be updated at the last comparison; empty = all could."""
 
     @property
     def name(self) -> str:
@@ -123,6 +125,7 @@ class StorePublisher:
                     break
             else:
                 self._log_once(f"alias {wanted.alias}", str(outcome) if isinstance(outcome, Newer) else "")
+        self.error = next(filter(None, (self._logged_problems.get(f"alias {alias}") for alias in by_alias)), "")
         self.right = not failures and not any(self._logged_problems.values())
         return not failures
 
@@ -171,6 +174,11 @@ class Stores:
     def right(self) -> dict[str, bool]:
         """For each store, whether its entries were correct at the last comparison."""
         return {name: publisher.right for name, publisher in self._publishers.items()}
+
+    @property
+    def errors(self) -> list[str]:
+        """Each store that cannot be updated, with the reason."""
+        return [f"{name} ({publisher.error})" for name, publisher in self._publishers.items() if publisher.error]
 
     async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Publish the new primary of a recovery in one store, and read it back; see `ports.SideEffectHandler`."""

@@ -1,0 +1,121 @@
+"""Whether replicas could log in to a new primary, according to the account tables of the servers. Pure.
+
+A connection outlives any change of its account, so replication that runs proves nothing about the next login. No login
+is tried: these accounts are often limited to the hosts of the servers, and refused logins may lock them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.health.group import not_ready
+from services.recovery.core.replicate_from import configured_delay
+from services.shared.mysql.dialect import Dialect
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
+
+_ROUNDING_S: Final = 2
+
+
+class ReplicationUser(NamedTuple):
+    """An account that may replicate, and is neither locked nor expired.
+
+    Attributes:
+        digest: Equal for equal passwords; None: the hash has a salt, so it cannot be compared.
+        password_age_s: None: the server does not record it.
+        connection_age_s: That of the oldest connection with this name that reads the binary log; None: there is none.
+    """
+
+    name: str
+    digest: str | None = None
+    password_age_s: int | None = None
+    connection_age_s: int | None = None
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any]) -> ReplicationUser:
+        ages = (None if row[column] is None else int(row[column]) for column in ("password_age_s", "connection_age_s"))
+        return cls(str(row["name"]), row["digest"], *ages)
+
+
+def select_replication_users(dialect: Dialect) -> str:
+    """Return the statement for `ReplicationUser.of`. An account with a role is assumed to have the privilege."""
+    if dialect.mariadb:
+        table = "mysql.user u JOIN mysql.global_priv USING (User, Host)"
+        change_time = "JSON_VALUE(Priv, '$.password_last_changed')"
+        has_role, is_unlocked = "LENGTH(default_role) > 0", "Priv NOT REGEXP '\"account_locked\": ?true'"
+    else:
+        table, change_time, is_unlocked = (
+            "mysql.user u",
+            "UNIX_TIMESTAMP(password_last_changed)",
+            "account_locked = 'N'",
+        )
+        has_role = "u.User IN (SELECT TO_USER FROM mysql.role_edges)" if dialect.divides_super else "FALSE"
+    # Columns are compared as bytes: those of MariaDB's view keep the collation of its installation.
+    # A few digits of the digest show a difference, and are of no use for guessing the password.
+    return (
+        "SELECT CONVERT(u.User USING utf8mb4) AS name,"  # noqa: S608
+        " IF(ASCII(authentication_string) = ASCII('*'), LEFT(SHA2(authentication_string, 256), 4), NULL) AS digest,"
+        f" CAST(UNIX_TIMESTAMP() - {change_time} AS SIGNED) AS password_age_s, connection_age_s FROM {table}"
+        f" LEFT JOIN (SELECT HEX(USER) AS reader, MAX(TIME) AS connection_age_s FROM {dialect.processlist}"
+        " WHERE COMMAND LIKE 'Binlog Dump%' GROUP BY reader) readers ON reader = HEX(u.User)"
+        f" WHERE (CAST(Repl_slave_priv AS BINARY) = 'Y' OR {has_role})"
+        f" AND CAST(password_expired AS BINARY) = 'N' AND {is_unlocked}"
+    )
+
+
+def account_problems(
+    servers: Sequence[Instance], users: Mapping[InstanceKey, Sequence[ReplicationUser]]
+) -> Iterator[Condition]:
+    """Yield why a replica could not log in to its source again, or to a sibling that may replace that source."""
+    for source in servers:
+        channels = [
+            (replica, channel.settings.user if channel.settings else "")
+            for replica in servers
+            for channel in replica.channels_in_use
+            if channel.source == source.key and source.key in users
+        ]
+        for name in sorted({user for _, user in channels if user}):
+            at_source = [user for user in users[source.key] if user.name == name]
+            if not at_source:
+                yield _unusable(name, source.key, "create or unlock it there, and grant it REPLICATION SLAVE")
+            elif all(map(_changed_since_login, at_source)):  # With several hosts, the one in use is not known.
+                yield _password_changed(name, source.key)
+            clients = {replica.key for replica, user in channels if user == name}
+            copy = f"copy it from {source.key} (SHOW CREATE USER, SHOW GRANTS), with sql_log_bin = 0"
+            for candidate, _ in channels:
+                if candidate.key not in users or clients == {candidate.key} or not _may_become_source(candidate):
+                    continue
+                digests = {user.digest for user in users[candidate.key] if user.name == name}
+                expected = {user.digest for user in at_source}
+                if not digests:
+                    yield _unusable(name, candidate.key, copy)
+                elif expected and None not in digests | expected and digests.isdisjoint(expected):
+                    evidence = f"replication account {name} has another password on {candidate.key} than on its source"
+                    yield not_ready("replication-password-differs", evidence, copy, candidate.key)
+
+
+def _may_become_source(replica: Instance) -> bool:
+    """Return whether its accounts matter; those of a delayed replica are out of date on purpose."""
+    is_allowed = replica.promotion_rule is not PromotionRule.MUST_NOT and len(replica.channels) == 1
+    return is_allowed and bool(replica.log_bin) and not configured_delay(replica)
+
+
+def _changed_since_login(user: ReplicationUser) -> bool:
+    return user.password_age_s is not None and user.password_age_s + _ROUNDING_S < (user.connection_age_s or 0)
+
+
+def _unusable(name: str, server: InstanceKey, remedy: str) -> Condition:
+    evidence = f"replicas could not log in to {server}: account {name} is missing, locked, expired or not privileged"
+    return not_ready("replication-account-unusable", evidence, remedy, server)
+
+
+def _password_changed(name: str, source: InstanceKey) -> Condition:
+    return not_ready(
+        "replication-password-changed",
+        f"the password of {name} was set after a replica connected to {source}; its channel may still have the old one",
+        "on one replica at a time: stop replication, store the current password in the channel, and start it again",
+        source,
+    )

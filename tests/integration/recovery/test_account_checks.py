@@ -1,0 +1,65 @@
+"""What real servers show about the accounts of replication and recovery."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import timedelta
+
+import pytest
+
+from services.recovery.core.health.accounts import ReplicationUser, select_replication_users
+from services.recovery.execute.settings import ExecutorSettings
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.privileges import RECOVERY_TASKS, missing_privileges
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from tests.support.eventually import eventually
+from tests.support.lab import Lab
+
+TIMEOUT = timedelta(seconds=20)
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_changes_of_accounts_show_while_replication_runs(flavor: Flavor) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r", flavor=flavor)
+        server, account = fleet.primary, fleet.credentials.management
+        key = InstanceKey(server.host, server.port)
+        settings = ExecutorSettings(ConnectionSettings(account.user, account.password, read_timeout=TIMEOUT))
+
+        def replication_users() -> list[ReplicationUser]:
+            with settings.session(key) as session:
+                rows = session.query(select_replication_users(session.dialect), within=TIMEOUT)[0]
+            return [user for user in map(ReplicationUser.of, rows) if user.name == "repl"]
+
+        def missing() -> Sequence[str]:
+            with settings.session(key) as session:
+                grants = [
+                    str(grant) for row in session.query("SHOW GRANTS", within=TIMEOUT)[0] for grant in row.values()
+                ]
+                return missing_privileges(grants, RECOVERY_TASKS, session.dialect)
+
+        await eventually(lambda: (replication_users()[0].connection_age_s or 0) > 3, within=30)
+        (before,) = replication_users()
+        await server.execute("ALTER USER repl IDENTIFIED BY 'rotated'")
+        (after,) = replication_users()
+        assert (before.password_age_s or 0) >= (before.connection_age_s or 0)
+        assert after.password_age_s is not None
+        assert after.password_age_s + 2 < (after.connection_age_s or 0)
+        assert flavor is Flavor.MYSQL or before.digest != after.digest
+        for damage, repair in (
+            ("ALTER USER repl ACCOUNT LOCK", "ALTER USER repl ACCOUNT UNLOCK"),
+            ("ALTER USER repl PASSWORD EXPIRE", "ALTER USER repl IDENTIFIED BY 'renewed'"),
+            ("REVOKE REPLICATION SLAVE ON *.* FROM repl", "GRANT REPLICATION SLAVE ON *.* TO repl"),
+        ):
+            await server.execute(damage)
+            assert not replication_users(), damage
+            await server.execute(repair)
+            assert replication_users(), repair
+
+        await server.execute("CREATE ROLE dba, flusher", "GRANT RELOAD ON *.* TO flusher", "GRANT flusher TO dba")
+        await server.execute(f"GRANT dba TO {account.user}", f"REVOKE RELOAD ON *.* FROM {account.user}")
+        assert missing() == ("RELOAD",)
+        await server.execute(f"SET DEFAULT ROLE dba {'TO' if flavor is Flavor.MYSQL else 'FOR'} {account.user}")
+        assert not missing()
