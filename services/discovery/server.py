@@ -115,7 +115,9 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         self._app.forget(key_from_request(request.endpoint, "endpoint"))
         return pb.ForgetResponse()
 
-    async def AcknowledgeRewind(self, request: pb.AcknowledgeRewindRequest, context: Context) -> pb.AcknowledgeRewindResponse:
+    async def AcknowledgeRewind(
+        self, request: pb.AcknowledgeRewindRequest, context: Context
+    ) -> pb.AcknowledgeRewindResponse:
         self._app.acknowledge_rewind(key_from_request(request.endpoint, "endpoint"))
         return pb.AcknowledgeRewindResponse()
 

@@ -44,7 +44,9 @@ def truncated_log_end(old: Instance, logs: Rows) -> BinlogPosition | None:
     before = old.binlog_position
     ends = (BinlogPosition(str(row["Log_name"]), int(row["File_size"])) for row in logs)
     # A file that was deleted by hand has the size 0.
-    return next((end for end in ends if before and end.file == before.file and 0 < end.position < before.position), None)
+    return next(
+        (end for end in ends if before and end.file == before.file and 0 < end.position < before.position), None
+    )
 
 
 def select_log_head(restarted: Instance) -> str:
@@ -60,7 +62,9 @@ def _log_start(restarted: Instance) -> BinlogPosition | None:
     current, truncated = restarted.binlog_position, restarted.truncated_log_end
     if current is None:
         return None
-    return BinlogPosition(_next_file(truncated.file) if truncated and truncated.file != current.file else current.file, 0)
+    return BinlogPosition(
+        _next_file(truncated.file) if truncated and truncated.file != current.file else current.file, 0
+    )
 
 
 def _next_file(file: str) -> str:

@@ -14,7 +14,13 @@ from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import ProbeDepth, ProbeFailure
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
-from services.discovery.core.rewinds import gtids_at_start, has_restarted, needs_log_sizes, select_log_head, truncated_log_end
+from services.discovery.core.rewinds import (
+    gtids_at_start,
+    has_restarted,
+    needs_log_sizes,
+    select_log_head,
+    truncated_log_end,
+)
 from services.discovery.core.statements import MANDATORY, further_statements, gap, remedy, statements_for
 from services.discovery.ports import Clock
 from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause

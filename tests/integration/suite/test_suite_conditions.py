@@ -49,9 +49,21 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
             node, {"primary-rewound", "durability-reduced", "server-down", "no-evidence"}, within=90
         )
         await forget(node, DEAD_SEED)
+        done = await primacy(
+            "acknowledge", "--rewind", fleet["p"].endpoint, "--comment=same", "--nodes", str(node.node)
+        )
+        assert done.code == 0, done
+        await assert_conditions(node, {"durability-reduced"})
         await forget(node, fleet["p"].endpoint)
         await suite.discover(fleet["p"])
         await assert_conditions(node, set())
+
+        if flavor is Flavor.MARIADB:
+            await fleet["r1"].execute(
+                "SET GLOBAL gtid_strict_mode = OFF", "SET SESSION tx_read_only = OFF", "CREATE DATABASE stray"
+            )
+            await fleet["p"].execute("CREATE DATABASE later1", "CREATE DATABASE later2")
+            await assert_conditions(node, {"errant-transactions"})
 
 
 async def forget(node: SuiteNode, endpoint: str) -> None:

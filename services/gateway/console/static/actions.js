@@ -394,10 +394,10 @@ export const cancel = (id, title) =>
   });
 
 export function acknowledgeRewind(name) {
-  return DIALOG({
+  return begin({
     title: `Acknowledge the rewind of ${name}`,
     text: 'Compare the data first: positions no longer show which servers have other rows.',
     verb: 'Acknowledge',
-    run: ({ reason }) => call('DiscoveryService/AcknowledgeRewind', { endpoint: targetOf(name).instance, owner: operator(), reason }),
+    run: ({ reason }) => call('DiscoveryService/AcknowledgeRewind', { endpoint: parsed(name), owner: operator(), reason }),
   });
 }
