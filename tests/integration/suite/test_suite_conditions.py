@@ -19,7 +19,11 @@ from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
-SETTINGS = {"PRIMACY_DISCOVERY_POLL": "1s", "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s"}
+SETTINGS = {
+    "PRIMACY_DISCOVERY_POLL": "1s",
+    "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s",
+    "PRIMACY_DISCOVERY_STORE_DELAY": "20ms",  # The node is killed right after it has found the rewind.
+}
 DEAD_SEED = "127.0.0.1:1"
 
 

@@ -446,5 +446,3 @@ def test_rewind_without_gtids_shows_as_a_shorter_file() -> None:
     end = BinlogPosition("binlog.000002", 7)
     topology.apply(result(replace(running(P, 60, 5, 3, 12), executed_gtid_set="", truncated_log_end=end), at_s=60))
     assert topology.instances[P.key].rewind is not None
-
-

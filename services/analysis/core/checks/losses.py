@@ -141,11 +141,6 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         yield Seen(server.key, text, remedy, rewind.gtid_set)
 
 
-def start_afresh(key: InstanceKey) -> str:
-    """Return the commands that make the current state of a server the one that later states are compared with."""
-    return f"`primacy forget {key}` and `primacy discover {key}`"
-
-
 def _shown(text: str) -> str:
     return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}…"
 
