@@ -218,7 +218,9 @@ class Conditions:
         for claim, proof in _PROOFS.items():
             causes = [_false(finding, accepted, now) for finding in ordered if _contradicted(finding) is claim]
             causes += [self._unknown(claim, gap, accepted, now) for gap in ([silent] if stale else proof(view))]
-            condition = _most_urgent(causes) or pb.Condition(status="STATUS_TRUE", evidence=_proven(claim, view))
+            condition = _most_urgent(causes) or pb.Condition(
+                status=pb.Condition.STATUS_TRUE, evidence=_proven(claim, view)
+            )
             condition.further_causes.extend(_further(causes, condition))
             conditions.append(self._dated(claim, condition, now))
         self.current = tuple(conditions)
@@ -269,17 +271,18 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
             how = how or accepted[finding.replicas[0]]
     else:
         text, advice = finding.seen, finding.remedy
-    return pb.Condition(
+    condition = pb.Condition(
         status=pb.Condition.STATUS_FALSE,
         reason=code_of(finding.kind),
         evidence=_about(finding.instance, text),
         remedy=advice,
         instance=endpoint_of(finding.instance),
-        severity=f"SEVERITY_{severity_of(finding).name}",
+        severity=pb.Severity.Value(f"SEVERITY_{severity_of(finding).name}"),
         accepted=how,
         pending=is_pending(finding, now),
-        transition_time=finding.detect_time,
     )
+    condition.transition_time.FromDatetime(finding.detect_time or now)
+    return condition
 
 
 def _most_urgent(causes: Sequence[pb.Condition]) -> pb.Condition | None:

@@ -10,6 +10,7 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 
 from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.registry.policy import Durability
 from services.shared.topology.server import Flavor
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
@@ -58,8 +59,7 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
         )
         assert done.code == 0, done
         await assert_conditions(node, {"durability-reduced"})
-        await forget(node, fleet["p"].endpoint)
-        await suite.discover(fleet["p"])
+        await suite.set_policy(durability=Durability.ASYNC)
         await assert_conditions(node, set())
 
         if flavor is Flavor.MARIADB:
@@ -67,6 +67,11 @@ async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor
                 "SET GLOBAL gtid_strict_mode = OFF", "SET SESSION tx_read_only = OFF", "CREATE DATABASE stray"
             )
             await fleet["p"].execute("CREATE DATABASE later1", "CREATE DATABASE later2")
+
+            async def shows_overtaken_write() -> bool:
+                return any("the newest of which" in finding.description for finding in await node.findings())
+
+            await eventually(shows_overtaken_write, within=40)
             await assert_conditions(node, {"errant-transactions"})
 
 

@@ -65,7 +65,7 @@ async def rotate_password(suite: Suite, fleet: Fleet, directory: Path) -> None:
 
 
 async def start_replica_with_user(suite: Suite, fleet: Fleet) -> None:
-    _, _, replica = fleet
+    primary, sibling, replica = fleet
     account = fleet.credentials.replication
     store = "CHANGE REPLICATION SOURCE TO SOURCE_USER = '{}', SOURCE_PASSWORD = '{}'"
     start = f"START REPLICA USER = '{account.user}' PASSWORD = '{account.password}'"
@@ -74,7 +74,10 @@ async def start_replica_with_user(suite: Suite, fleet: Fleet) -> None:
     await replica.execute(start)
     await suite.settled(fleet)
     assert (await expect_readiness(suite, "no-replication-account")).conditions[-1].instance.port == replica.port
-    await replica.execute("STOP REPLICA", store.format(account.user, account.password), "START REPLICA")
+    await primary.execute(f"ALTER USER {account.user} IDENTIFIED BY 'rotated'")
+    await replica.execute("STOP REPLICA", store.format(account.user, "rotated"), "START REPLICA")
+    await expect_readiness(suite, "replication-password-changed")
+    await sibling.execute("STOP REPLICA", store.format(account.user, "rotated"), "START REPLICA")
     await expect_readiness(suite, "")
 
 
