@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 import pytest
-from primacy.consensus.v1.registry_pb2 import DurabilityState
+from google.protobuf.message import Message
+from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
 from services.recovery.core.durability import FOREVER, state_to_remember
+from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import LossState, Plan
-from services.recovery.core.model.step import RecoveryKind, StepKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.situation import Situation
-from services.shared.registry.policy import Durability, LossRule
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import Durability, LossRule, Mode
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync, ServerSettings
+from tests.support.eventually import eventually
+from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import (
+    CLUSTER,
     NOW,
     READ,
     SEMI_SYNC,
@@ -33,7 +43,9 @@ from tests.support.recovery.topologies import (
     primary,
     replica,
     snapshot,
+    uuid,
 )
+from tests.support.registry_items import policy_item
 
 MINUTE = timedelta(minutes=1)
 OFF = SemiSync(source_enabled=False, replica_enabled=False)
@@ -163,3 +175,45 @@ def test_dead_replica_leaves_the_list_only_with_evidence(
     servers = snapshot(server, live("a", received=received), live("b", reading=LONG_DEAD))
     state = state_to_remember(Situation(servers, P, NOW, in_force("a", "b")), NOW, 7)
     assert (state and [endpoint.host for endpoint in state.acknowledgers]) == expected
+
+
+@asynccontextmanager
+async def keeping(*items: Message) -> AsyncIterator[Node]:
+    """Run a node whose asynchronous cluster should be semi-synchronous; its changes wait for `executor.go_on`."""
+    node = Node(FakeFleet(primary(reading=READ, semi_sync=OFF), live("a")))
+    node.executor.hold_before = StepKind.CONFIGURE
+    node.node_state.change_primaries([PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1)], first=False)
+    node.apply_registry(policy_item(FLEET, durability=Durability.SEMI_SYNC), *items)
+
+    async def remember(state: DurabilityState) -> None:
+        node.apply_registry(state)
+
+    async with running(node):
+        keeper = asyncio.create_task(node.app.durability_keeper(remember).run())
+        try:
+            yield node
+        finally:
+            keeper.cancel()
+            await asyncio.wait([keeper])
+
+
+async def test_failover_does_not_wait_for_a_reconciliation_that_hangs() -> None:
+    async with keeping() as node:
+        await eventually(lambda: node.executor.holding, within=10)
+        node.fleet.dead.add(P)
+        node.fleet.servers[P] = primary()
+        node.node_state.replace_topology(node.fleet.snapshot())
+        node.echo()
+        node.find()
+        await eventually(lambda: node.fleet.writable() == ["a"], within=10)
+        assert next(iter(node.consensus.records.values())).recovery.state is RecoveryState.CANCELLED
+
+
+@pytest.mark.parametrize(
+    "item",
+    [Setting(name="recoveries", value="off"), policy_item(FLEET, durability=Durability.SEMI_SYNC, mode=Mode.ADVISE)],
+)
+async def test_no_reconciliation_starts_while_changes_are_forbidden(item: Message) -> None:
+    async with keeping(item) as node:
+        await eventually(lambda: node.node_state.registry.durability, within=10)
+        assert not node.consensus.records
