@@ -23,7 +23,7 @@ from services.shared.registry.durability import (
 )
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.convert import channel_to_proto, key_from_proto, key_to_proto
+from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto, key_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -125,6 +125,16 @@ def is_disturbed(situation: Situation, server: Instance) -> bool:
     seen_time, since = server.reading.last_seen_time, situation.policy.remembered.read_time.ToDatetime(UTC)
     has_restarted = seen_time is not None and server.uptime is not None and seen_time - server.uptime > since
     return has_restarted or server.key in situation.policy.reassigned
+
+
+def is_confirmed_strict(situation: Situation) -> bool:
+    """Return whether strict durability is set, and was seen in force on this primary."""
+    state = situation.policy.remembered
+    return situation.policy.is_strict and state.strict and key_from_proto(state.primary) == situation.failed
+
+
+def remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
+    return channel_from_proto(state.channel) if state.HasField("channel") else None
 
 
 def state_to_remember(situation: Situation, read_time: datetime, journal_index: int) -> DurabilityState | None:

@@ -31,6 +31,7 @@ from services.recovery.core.commands import (
     StepResult,
     VerifyCommand,
 )
+from services.recovery.core.durability import remembered_channel
 from services.recovery.core.hooks import (
     NO_HOOKS,
     Due,
@@ -64,7 +65,6 @@ from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.recovery.core.situation import instance_of, is_current
-from services.shared.topology.convert import channel_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -446,8 +446,7 @@ class RecoveryMachine:
                 others = tuple(
                     other for other in replicas if other.key != step.instance and other.reading.last_check_valid
                 )
-                state = run.policy.remembered
-                channel = channel_from_proto(state.channel) if state.HasField("channel") else None
+                channel = remembered_channel(run.policy.remembered)
                 return AttachCommand(step, recovery, server, replicas=others, remembered=channel)
             case StepKind.VERIFY:
                 return VerifyCommand(

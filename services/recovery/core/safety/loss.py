@@ -15,7 +15,7 @@ from functools import reduce
 from typing import Final
 
 from services.recovery.core.commands import FenceResult
-from services.recovery.core.durability import is_disturbed
+from services.recovery.core.durability import is_confirmed_strict, is_disturbed
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -31,7 +31,6 @@ from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
-from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -151,9 +150,8 @@ def _shows_waiting_commits(situation: Situation) -> bool:
     The position of MariaDB includes such commits. The replicas had everything when strict durability was confirmed,
     and unless a server has restarted, they have everything that was acknowledged since.
     """
-    primary, state = situation.primary, situation.policy.remembered
-    is_confirmed = situation.policy.is_strict and state.strict and key_from_proto(state.primary) == primary.key
-    if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed:
+    primary = situation.primary
+    if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
         return False
     return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas))
 
