@@ -14,6 +14,7 @@ from primacy.topology.v1 import topology_pb2
 from services.ctl.nodes import Service
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.status import parse_error
+from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.replication import has_unapplied
@@ -32,7 +33,7 @@ async def is_ready(node: SuiteNode, fleet: Fleet) -> bool:
     """Return whether a node has read the fleet, and its primary is in the directory."""
     known = await node.instances()
     seen = [known.get(instance.endpoint) for instance in fleet]
-    read = all(each is not None and each.reading.last_check_valid and each.steady for each in seen)
+    read = all(server and server.reading.last_check_valid and instance_from_proto(server).steady for server in seen)
     return read and fleet.primary.endpoint in await node.primaries()
 
 

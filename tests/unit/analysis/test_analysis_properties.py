@@ -15,7 +15,7 @@ from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.analysis.core.notices import check_cluster
 from services.analysis.core.rules import trace
-from services.analysis.core.view import ClusterContext
+from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -244,7 +244,8 @@ def test_a_primary_that_ceases_to_have_a_finding_with_an_unknown_fact_has_a_noti
     # The table has no code for a live primary whose replicas are all out of reach, and none for one that answers us in
     # part while a replica replicates and none is known to fail.
     if before is not K.NO_PROBLEM and after is K.NO_PROBLEM:
-        notices = {each.kind for each in check_cluster(CLUSTER, [subject, *forgotten], ClusterContext(START))}
+        view = ClusterView(CLUSTER, [subject, *forgotten], ClusterContext(START))
+        notices = {notice.kind for notice in check_cluster(view)}
         assert notices & {NoticeKind.SERVER_DOWN, NoticeKind.PARTIAL_PARTITION}
 
 
