@@ -126,7 +126,7 @@ class DurabilityKeeper:
     def _is_copying(self, cluster_id: str) -> bool:
         """Return whether a recovery is copying a server, which may take hours."""
         record = self._state.open_record(cluster_id)
-        copy = record and record.recovery.last_step(StepKind.COPY)
+        copy = record.recovery.last_step(StepKind.COPY) if record else None
         return copy is not None and not copy.state.ended
 
     def _journal_index(self, primary: PublishedPrimary) -> int:

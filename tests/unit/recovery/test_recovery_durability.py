@@ -62,9 +62,9 @@ def live(name: str, site: str = "west", semi_sync: SemiSync = ON, **facts: Any) 
 
 
 def in_force(*listed: str, durability: Durability | None = Durability.STRICT) -> PlanningPolicy:
-    state = DurabilityState(
-        primary=key_to_proto(P), wait_count=1, timeout=FOREVER, strict=bool(durability), read_time=NOW - MINUTE
-    )
+    state = DurabilityState(primary=key_to_proto(P), wait_count=1, strict=bool(durability))
+    state.timeout.FromTimedelta(FOREVER)
+    state.read_time.FromDatetime(NOW - MINUTE)
     return PlanningPolicy(
         durability=durability, loss_rule=LossRule.LOSSLESS, remembered=state, acknowledgers=frozenset(map(key, listed))
     )
