@@ -128,11 +128,10 @@ def select_dynamic(dialect: Dialect) -> str:
             "binlog_pos": "gtid_binlog_pos",
             "replica_pos": "gtid_slave_pos",
             "binlog_state": "gtid_binlog_state",
-            "tx_read_only": "tx_read_only",
         }
     else:
         names = {"read_only": "read_only", "super_read_only": "super_read_only", "executed": "gtid_executed"}
-    return _select(names)
+    return _select(names | {"tx_read_only": dialect.transaction_read_only_variable})
 
 
 def select_static(dialect: Dialect) -> str:

@@ -59,7 +59,7 @@ _MARIADB: Final = (
     "SELECT @@GLOBAL.gtid_current_pos AS executed, '' AS purged, @@GLOBAL.read_only AS read_only,"
     " @@GLOBAL.gtid_slave_pos AS replica_position, @@GLOBAL.gtid_binlog_state AS binlog_state,"
     " NULL AS super_read_only, NULL AS server_uuid, @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version,"
-    " '' AS gtid_mode, @@GLOBAL.tx_read_only AS tx_read_only"
+    " '' AS gtid_mode"
 )
 _UPTIME: Final = "SHOW GLOBAL STATUS LIKE 'Uptime'"
 
@@ -81,6 +81,7 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
     now, dialect = utc_now(), session.dialect
     flavor, status = dialect.flavor, dialect.show_replication_status
     variables = _MARIADB if dialect.mariadb else _MYSQL
+    variables += f", @@GLOBAL.{dialect.transaction_read_only_variable} AS tx_read_only"
     facts, channels, uptime = session.query(variables, status, _UPTIME)
     row: Row = facts[0]
     read_only, super_read_only = read_only_of(row)

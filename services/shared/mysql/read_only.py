@@ -37,7 +37,7 @@ def read_only_of(row: Mapping[str, Any]) -> tuple[bool | None, bool | None]:
 
 
 def tx_read_only_of(row: Mapping[str, Any]) -> bool | None:
-    """Return whether new sessions of a MariaDB server start read-only; None = unknown."""
+    """Return whether new sessions of a server start read-only; None = unknown."""
     return _VALUES.get(_text(row.get("tx_read_only")))
 
 
