@@ -92,7 +92,9 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:
-            yield Gap(writer.key, "new sessions start read-only", "switch transaction_read_only (tx_read_only) off there")
+            yield Gap(
+                writer.key, "new sessions start read-only", "switch transaction_read_only (tx_read_only) off there"
+            )
         if writer.settings is not None and writer.settings.offline_mode:
             yield Gap(writer.key, "it accepts only administrators", "switch offline_mode off there")
         if writer.grey is not None and writer.grey.saturated:  # Probes keep their connection, so they still succeed.

@@ -192,5 +192,5 @@ async def restart_when_ended(instance: LabInstance) -> None:
         return not instance.running
 
     await eventually(ended, within=60)
-    await instance.start()
+    await instance.start(persisted=True)
     assert await instance.variable("super_read_only") == "ON", "its option file says otherwise"

@@ -14,6 +14,7 @@ import pytest
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from services.shared.registry.policy import Durability
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
@@ -164,7 +165,7 @@ async def is_healthy(suite: Suite) -> bool:
 
 
 @pytest.mark.mysql
-async def test_blank_server_is_cloned_from_a_primary_whose_commits_wait(tmp_path: Path) -> None:
+async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r", semi_sync=True, options=("--rpl-semi-sync-source-timeout=86400000",))
         (p, r), (blank,) = fleet, await lab.deploy("blank")
@@ -177,13 +178,17 @@ async def test_blank_server_is_cloned_from_a_primary_whose_commits_wait(tmp_path
 
             await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
             r.kill()
-            waiting = asyncio.create_task(insert(p, 2))
+
+            async def is_refused() -> bool:
+                return "--durability" in (await run(suite, f"{rebuild} --plan")).out
+
+            await eventually(is_refused, within=20)
+            await suite.set_policy(durability=Durability.ASYNC)
+            await p.execute("INSERT INTO app.writes (id) VALUES (2)", timeout_s=40)
             async with supervised(blank):
                 await start(suite, rebuild)
                 await newest(suite, pb.RECOVERY_KIND_REBUILD)
             await eventually(lambda: has_rows(blank, 1, 2), within=10)
-            await p.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
-            await waiting
 
             async def is_member() -> bool:
                 servers = await suite.node(1).instances()

@@ -196,11 +196,12 @@ class LabInstance:
             self._packet_loss = None
         return before
 
-    async def start(self, *options: str) -> None:
+    async def start(self, *options: str, persisted: bool = False) -> None:
         """Start it and wait until it responds; a no-op while it runs.
 
         Args:
             options: Further server options for this life; they win over those of the deployment.
+            persisted: Load what `SET PERSIST` has stored, which `--no-defaults` prevents.
 
         Raises:
             ServerFailed: It ended, or did not respond in time.
@@ -216,6 +217,8 @@ class LabInstance:
             port=self.listen_port,
             report_port=self.port,
         )
+        if persisted:
+            deployed = ("--defaults-file=/dev/null", *deployed[1:])
         self._process = ServerProcess(
             (*self._distribution.program, *deployed, *options), directory=self.directory, group=self._group
         )

@@ -10,10 +10,10 @@ from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefus
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, Rewind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync
-from tests.support.recovery.topologies import READ, UNREADABLE, P, gtids, key, planned, primary, replica, uuid
+from tests.support.recovery.topologies import NOW, READ, UNREADABLE, P, gtids, key, planned, primary, replica, uuid
 
 N = key("n")
 ONLY_HERE = f"{uuid(1)}:101-103"
@@ -83,6 +83,11 @@ def test_server_that_the_cluster_needs_is_not_rebuilt() -> None:
     acknowledging, waiting = SemiSync(replica_status=True), present(semi_sync=SemiSync(source_enabled=True))
     assert "would wait" in clone(sibling("p", semi_sync=acknowledging), waiting, sibling()).refusal_reason
     assert clone(sibling("p", semi_sync=acknowledging), waiting, sibling(semi_sync=acknowledging)).refusal is None
+
+
+def test_no_rebuild_while_equal_gtids_may_hide_other_rows() -> None:
+    rewound = present(rewind=Rewind(NOW, gtids(9, of=9), reused=True))
+    assert "a second time" in clone(former(), rewound).refusal_reason
 
 
 def test_copy_is_taken_of_a_replica_near_by_before_the_primary() -> None:

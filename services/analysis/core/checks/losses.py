@@ -133,11 +133,11 @@ def rewound_primaries(view: ClusterView) -> Iterator[Seen]:
         text += f": it lost {_shown(rewind.gtid_set)}" if rewind.gtid_set else ""
         if rewind.reused or not rewind.gtid_set:
             text += "; replicas may have other rows at the same position"
-            first = "do not just start replication: compare the data, and use `primacy rebuild` on servers that differ"
+            first = "do not just start replication: compare the data, and back up the servers that differ"
         else:
-            first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or rebuild"
-            first += " the replicas"
-        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --comment WHY`"
+            first = f"before it writes, promote a replica that has them: `primacy failover {server.key}`; or accept"
+            first += " the loss"
+        remedy = f"{first}; then `primacy acknowledge --rewind {server.key} --comment WHY`, and rebuild what differs"
         yield Seen(server.key, text, remedy, rewind.gtid_set)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Final
 
 from services.recovery.core import sequences
@@ -13,7 +14,9 @@ from services.recovery.core.plan.returned_server import Obstacle, why_not_attach
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
+_SHORT_WAIT: Final = timedelta(minutes=1)
 _FIRST_CLONE: Final = (8, 0, 17)
 _CLONES_WITHIN_SERIES: Final = (8, 0, 37)
 """Older versions clone only from exactly the same version."""
@@ -41,6 +44,14 @@ def plan_rebuild(situation: Situation) -> Plan:
         reason = f"no healthy server has a version from which {server.key} ({server.version}) can be cloned"
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
+    if donor is primary and _commits_wait(primary, situation):
+        reason = (
+            f"{primary.key} is the only donor, and no copy completes while its commits wait for a replica: start"
+            f" another replica, or `primacy policy set {primary.cluster_id} --durability async --reason WHY`"
+            " until the rebuild ends"
+        )
+        return refused(situation, (), PlanRefusal.NO_DONOR, reason)
+
     if clones:
         steps = [
             step_on(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
@@ -63,11 +74,7 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
         return PlanRefusal.VETO, f"{server.key} is a primary, and a primary is never rebuilt"
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
         return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
-    acknowledging = [
-        replica.key
-        for replica in situation.snapshot.direct_replicas(primary.key)
-        if replica.reading.last_check_valid and replica.semi_sync.replica_status
-    ]
+    acknowledging = _acknowledging(primary, situation)
     is_required = server.key in acknowledging and len(acknowledging) <= (primary.semi_sync.wait_for_replica_count or 1)
     if primary.semi_sync.source_enabled and is_required:
         return PlanRefusal.VETO, (
@@ -75,6 +82,20 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
             " add a replica that acknowledges, or lower the durability first"
         )
     return None
+
+
+def _acknowledging(primary: Instance, situation: Situation) -> list[InstanceKey]:
+    replicas = situation.snapshot.direct_replicas(primary.key)
+    return [
+        replica.key for replica in replicas if replica.reading.last_check_valid and replica.semi_sync.replica_status
+    ]
+
+
+def _commits_wait(primary: Instance, situation: Situation) -> bool:
+    """Return whether commits wait for long. A clone then hangs, after it has deleted the data of its recipient."""
+    semi_sync = primary.semi_sync
+    is_strict = bool(semi_sync.source_status) and (semi_sync.timeout is None or semi_sync.timeout > _SHORT_WAIT)
+    return is_strict and len(_acknowledging(primary, situation)) < (semi_sync.wait_for_replica_count or 1)
 
 
 def _donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:

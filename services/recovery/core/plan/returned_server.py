@@ -72,6 +72,12 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
     if server.flavor is not primary.flavor or "OFF" in (server.gtid_mode.upper(), primary.gtid_mode.upper()):
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} and {primary.key} have no comparable GTIDs: attach it by hand"
+    for rewound in (primary, server) if situation.automatic or situation.kind is RecoveryKind.REBUILD else ():
+        if rewound.rewind is not None and rewound.rewind.reused:
+            return PlanRefusal.VETO, (
+                f"{rewound.key} has used GTIDs a second time, so no comparison or export finds all rows that only"
+                f" {server.key} has: back it up, then `primacy acknowledge --rewind {rewound.key} --comment WHY`"
+            )
     for source in server.sources:
         if only_copy := why_only_copy(server, source, [primary]):
             return PlanRefusal.QUARANTINED, only_copy
