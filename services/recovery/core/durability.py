@@ -5,13 +5,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.operations import Operations, SetSemiSync
+from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.positions import by_position, executed, received, without
 from services.recovery.core.situation import Situation
 from services.shared.registry.durability import (
@@ -47,6 +48,9 @@ def why_unsupported(situation: Situation) -> str:
         return f"{primary.key} is a co-primary: make the other one an ordinary replica"
     if policy.is_strict and len(situation.cluster) == 1:
         return f"{primary.key} has no replica: add one"
+    if policy.durability is not None and policy.is_strict:
+        others = (member for member in situation.cluster if member.key != primary.key)
+        return _why_none_acknowledges(policy.durability, primary, others)
     return ""
 
 
@@ -57,13 +61,17 @@ def why_unattainable(situation: Situation) -> str:
         return ""
     if (unsupported := why_unsupported(situation)) or not durability.is_strict:
         return unsupported
-    if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
-        return f"the data centre of {primary.key} is unknown: set PRIMACY_DISCOVERY_DATA_CENTER_QUERY"
     running = [server for server in situation.direct_replicas if server.reading.last_check_valid and server.replicating]
     for replica in running:
         if by_position(replica, primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
-    if not any(should_acknowledge(durability, primary, replica) for replica in running):
+    return _why_none_acknowledges(durability, primary, running)
+
+
+def _why_none_acknowledges(durability: Durability, primary: Instance, replicas: Iterable[Instance]) -> str:
+    if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
+        return f"the data centre of {primary.key} is unknown: set PRIMACY_DISCOVERY_DATA_CENTER_QUERY"
+    if not any(should_acknowledge(durability, primary, replica) for replica in replicas):
         where = f" outside {primary.data_center}" if durability is Durability.STRICT_CROSS_SITE else ""
         return f"{primary.key} has no running replica{where} that can acknowledge, so no commit would complete"
     return ""
@@ -85,15 +93,24 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
 
     before = situation.primary.semi_sync
     others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
-    available = sum(should_acknowledge(durability, primary, replica) for replica in others)
+    suitable = [replica for replica in others if should_acknowledge(durability, primary, replica)]
+    kept = min(before.wait_for_replica_count or 1, len(suitable))
+    restored = min(_count_to_restore(situation), sum(map(acknowledges, suitable)))
     timeout = before.timeout if before.timeout and before.timeout < NO_FALLBACK else _STOCK_TIMEOUT
     return SetSemiSync(
         source=True,
-        replica_count=max(1, min(before.wait_for_replica_count or 1, available)),
+        replica_count=max(1, kept, restored),
         timeout=FOREVER if durability.is_strict else timeout,
         wait_point=AFTER_SYNC,
         waits_without_replicas=durability.is_strict or None,
     )
+
+
+def _count_to_restore(situation: Situation) -> int:
+    """Return the remembered wait count if a lower one is not the choice of an operator; otherwise 0."""
+    state = situation.policy.remembered
+    lacked_replicas = len(state.acknowledgers) < state.wait_count
+    return state.wait_count if lacked_replicas or is_disturbed(situation, situation.primary) else 0
 
 
 def _as_remembered(situation: Situation, primary: Instance, server: Instance, *, direct: bool) -> SetSemiSync | None:
@@ -108,16 +125,33 @@ def _as_remembered(situation: Situation, primary: Instance, server: Instance, *,
     return SetSemiSync(source=None if situation.snapshot.direct_replicas(server.key) else False, replica=True)
 
 
-def before_writes(situation: Situation, primary: Instance) -> Operations:
-    """Return what must precede the first write on a primary: under strict durability, the wait for replicas."""
-    durability, settings = enforced(situation), desired(situation, primary, primary)
-    return (settings,) if durability and durability.is_strict and settings else ()
+def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
+    """Return what must precede the first write on a primary: under strict durability, the wait for replicas.
+
+    Only a reconciliation establishes that wait for the first time, because it checks that commits can complete.
+    """
+    policy, settings = situation.policy, desired(situation, primary, primary)
+    return (settings,) if policy.is_strict and policy.remembered.strict and settings else ()
 
 
 def acknowledges(replica: Instance) -> bool:
     """Return whether a replica is known to acknowledge now."""
     receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
     return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled)
+
+
+def awaited_servers(situation: Situation) -> list[Instance]:
+    """Return the read-only servers that would acknowledge if they were attached, while strict commits wait."""
+    primary, durability = situation.primary, enforced(situation)
+    if durability is None or not durability.is_strict or not primary.semi_sync.lacks_replicas:
+        return []
+    return [
+        server
+        for server in situation.cluster
+        if server.key != primary.key and server.reading.last_check_valid and server.read_only
+        if not (primary.key in server.sources and server.replicating)
+        and should_acknowledge(durability, primary, server)
+    ]
 
 
 def is_disturbed(situation: Situation, server: Instance) -> bool:
@@ -148,8 +182,9 @@ def state_to_remember(situation: Situation, read_time: datetime, journal_index: 
     state.CopyFrom(policy.remembered)
     replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
     listed = {key for key, replica in replicas.items() if may_acknowledge(replica)}
+    count = (waits.wait_for_replica_count or 1) if waits.source_enabled else 0
     if durability is None:
-        if state.wait_count and not waits.source_enabled and is_disturbed(situation, primary):
+        if count < state.wait_count and is_disturbed(situation, primary):
             return None  # Its wait is restored when it has enough replicas.
         earlier = {*policy.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
         listed |= (earlier - replicas.keys()) & {member.key for member in situation.cluster}
@@ -159,8 +194,7 @@ def state_to_remember(situation: Situation, read_time: datetime, journal_index: 
         listed |= absent_acknowledgers(situation)
 
     if durability is not None or waits.acknowledgement_count:
-        count = (waits.wait_for_replica_count or 1) if waits.source_enabled else 0
-        state.wait_count = count if durability else max(count, state.wait_count)
+        state.wait_count = max(count, _count_to_restore(situation)) if durability and count else count
         state.timeout.FromTimedelta(min(waits.timeout or _STOCK_TIMEOUT, FOREVER))
         state.wait_point = waits.wait_point
     state.cluster_id, state.strict = situation.cluster_id, bool(durability and durability.is_strict)

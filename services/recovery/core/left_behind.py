@@ -19,14 +19,14 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
 
 _FIRST_PAUSE: Final = timedelta(seconds=1)
-_MOST_ATTEMPTS: Final = 10
-"""Each attempt ends the sessions on the server. With pauses that double, the last one follows after nine minutes."""
+_MOST_DOUBLINGS: Final = 14
+"""Each attempt ends the sessions on the server, so the pause grows to four and a half hours."""
 _BINLOG_UNAVAILABLE: Final = (1236, 13114)
 """The source has purged what the replica needs, or does not know its position."""
 
 
 def absence_of(server: InstanceKey, records: Iterable[Record]) -> list[Record]:
-    """Return the recovery that left a server behind, and the failed attempts since; empty if it is not left behind."""
+    """Return the recoveries that left a server behind, and the failed attempts since; empty if there are none."""
     absence: list[Record] = []
     closed = [(record.close_time, record) for record in records if record.close_time is not None]
     for _, record in sorted(closed, key=lambda entry: entry[0]):
@@ -40,7 +40,9 @@ def absence_of(server: InstanceKey, records: Iterable[Record]) -> list[Record]:
             if recovery.change.kind is not ChangeKind.SET_READ_ONLY and recovery.last_step(StepKind.CHANGE, server):
                 absence = []
         elif recovery.epoch and _takes_part(server, recovery):
-            absence = [record] if _leaves_behind(server, recovery) else []
+            freeze = recovery.last_step(StepKind.FREEZE, server)
+            was_back = server == recovery.failed or (freeze is not None and freeze.state is StepState.DONE)
+            absence = [*([] if was_back else absence), record] if _leaves_behind(server, recovery) else []
     return absence
 
 
@@ -73,23 +75,35 @@ def ways_back(
     """Return the kinds of recovery that may be tried on a server now, the least invasive first."""
     if not absence or not _is_due(server, absence, now) or _is_changed_by_hand(server, primary, absence):
         return ()
+    if not server.read_only:  # A replica whose option file lacks `read_only`; a former primary is fenced first.
+        is_intact = server.channels and _has_restarted(server, absence) and not unfinished_copy(absence)
+        return (RecoveryKind.REJOIN,) if is_intact else ()
     cannot_follow = any(
         channel.source == primary and (channel.sql_errno or channel.io_errno in _BINLOG_UNAVAILABLE)
         for channel in server.channels
     )
-    if unfinished_copy(absence) or (cannot_follow and len(absence) > 1):
+    if unfinished_copy(absence) or (cannot_follow and absence[-1].recovery.kind.attaches and len(absence) > 1):
         return (RecoveryKind.REBUILD,)
     return RecoveryKind.REJOIN, RecoveryKind.REBUILD
 
 
 def _is_due(server: Instance, absence: Sequence[Record], now: datetime) -> bool:
-    last, attempts, seen_time = absence[-1], len(absence) - 1, server.reading.last_seen_time
+    last, seen_time = absence[-1], server.reading.last_seen_time
     assert last.close_time is not None
     cancelled_by = last.recovery.cancelled_by
-    if attempts >= _MOST_ATTEMPTS or (cancelled_by and not cancelled_by.startswith(PREEMPTED_BY)):
+    if cancelled_by and not cancelled_by.startswith(PREEMPTED_BY):
         return False
-    pause = _FIRST_PAUSE * ((1 << attempts) // 2)
+    failures = sum(record.recovery.kind.attaches and not record.recovery.cancelled_by for record in absence[:-1])
+    pause = _FIRST_PAUSE * (1 << min(failures, _MOST_DOUBLINGS)) if last.recovery.kind.attaches else timedelta()
     return seen_time is not None and seen_time > last.close_time and now >= last.close_time + pause
+
+
+def _has_restarted(server: Instance, absence: Sequence[Record]) -> bool:
+    """Return whether a server has started since it was left behind."""
+    seen_time, left_time = server.reading.last_seen_time, absence[0].recovery.start_time or absence[0].close_time
+    if seen_time is None or left_time is None or server.uptime is None:
+        return False
+    return seen_time - server.uptime > left_time
 
 
 def _is_changed_by_hand(server: Instance, primary: InstanceKey, absence: Sequence[Record]) -> bool:
@@ -104,10 +118,14 @@ def _is_changed_by_hand(server: Instance, primary: InstanceKey, absence: Sequenc
         return not (server.key == cause.failed or reconfigured or rebuilt)
     channel = server.channels[0]
     source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
-    if source not in (primary, cause.failed, *(record.recovery.successor for record in absence)):
+    if source != primary and not any(
+        source in (record.recovery.failed, record.recovery.successor) for record in absence
+    ):
         return True
     is_stopped = ThreadState.OFF in (channel.io_state, channel.sql_state) and not (
         channel.io_errno or channel.sql_errno
     )
     frozen = any(step.kind is StepKind.FREEZE and step.undo for step in steps)
-    return is_stopped and not (reconfigured or frozen)
+    # With `skip_replica_start`, both threads are off after a start.
+    is_unstarted = source != primary and channel.io_state is channel.sql_state and _has_restarted(server, absence)
+    return is_stopped and not (reconfigured or frozen or is_unstarted)

@@ -30,6 +30,7 @@ from services.recovery.core.directory import (
     returned_primaries,
     without_writer,
 )
+from services.recovery.core.durability import awaited_servers
 from services.recovery.core.gates.earlier_recoveries import (
     fenced_by_other_recoveries,
     fenced_time,
@@ -215,19 +216,32 @@ class FormerPrimaries:
     def _bring_back(self, primary: PublishedPrimary) -> None:
         """Start the rejoin of a server that a recovery left behind; a rebuild takes longer, so it comes last."""
         topology = self._policies.topology()
-        if primary.cluster_id in self._recoveries.clusters or self._state.registry.recoveries_off is not None:
+        if self._state.registry.recoveries_off is not None:
+            return
+        if primary.cluster_id in self._recoveries.clusters:
+            self._preempt_rebuild(primary)
             return
         due: list[tuple[RecoveryKind, Instance]] = []
         for server in topology.members(primary.cluster_id):
-            if not server.reading.last_check_valid or not server.read_only or server.key == primary.endpoint:
+            if not server.reading.last_check_valid or server.key == primary.endpoint:
                 continue
             if primary.endpoint in server.sources and server.replicating:
                 self._attached[server.key] = server.reading.last_seen_time
             elif kind := self._way_back(primary, server):
                 due.append((kind, server))
         if due:
-            kind, server = min(due, key=lambda entry: entry[0] is RecoveryKind.REBUILD)
+            kind, server = min(due, key=lambda entry: (not entry[1].read_only, entry[0] is RecoveryKind.REBUILD))
             self._recoveries.start(primary.cluster_id, partial(self._attach, kind, primary, server))
+
+    def _preempt_rebuild(self, primary: PublishedPrimary) -> None:
+        """Cancel a rebuild, which may take hours, if commits wait for another server that could rejoin now."""
+        record = self._state.open_record(primary.cluster_id)
+        if record is None or record.recovery.kind is not RecoveryKind.REBUILD:
+            return
+        for server in awaited_servers(self._node.situation(primary.endpoint, automatic=True)):
+            if server.key != record.recovery.failed and self._way_back(primary, server) is RecoveryKind.REJOIN:
+                del self._planned[server.key]  # Its rejoin must be due before the rebuild is.
+                self._recoveries.preempt(primary.cluster_id, f"{PREEMPTED_BY}{server.key}", promotes=True)
 
     def _way_back(self, primary: PublishedPrimary, server: Instance) -> RecoveryKind | None:
         """Return the recovery that policy allows and that would not be refused: each attempt ends sessions."""
@@ -249,6 +263,8 @@ class FormerPrimaries:
         return None
 
     async def _attach(self, kind: RecoveryKind, primary: PublishedPrimary, server: Instance) -> None:
+        if not server.read_only and not await self._node.executor.is_as_started(server):
+            return  # An operator has made it writable.
         if in_our_downtime(server):  # Consensus refuses automatic recoveries during a downtime.
             await self._node.side_effects.end_downtime(server.key)
         await self._recoveries.run(replace(attachment(self._node, kind, primary, server), expected_epoch=primary.epoch))

@@ -13,7 +13,7 @@ import pytest
 from google.protobuf.message import Message
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
-from services.recovery.core.durability import FOREVER, state_to_remember
+from services.recovery.core.durability import FOREVER, awaited_servers, state_to_remember
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
@@ -134,6 +134,7 @@ def test_replicas_acknowledge_by_the_site_of_the_new_primary() -> None:
         pytest.param(live("b", semi_sync=OFF, reading=UNREADABLE), "ab", False, id="listed, not yet seen enabled"),
         pytest.param(live("b", reading=UNREADABLE), "a", False, id="seen enabled, not yet listed"),
         pytest.param(live("b", uptime=timedelta()), "ab", False, id="restarted"),
+        pytest.param(live("b", uptime=timedelta(), channels=()), "ab", False, id="restarted without its channel"),
         pytest.param(live("b", reading=LONG_DEAD), "a", True, id="long dead"),
         pytest.param(live("b", "east", reading=LONG_DEAD), "a", False, id="long dead, in the site that is cut off"),
     ],
@@ -175,6 +176,65 @@ def test_dead_replica_leaves_the_list_only_with_evidence(
     servers = snapshot(server, live("a", received=received), live("b", reading=LONG_DEAD))
     state = state_to_remember(Situation(servers, P, NOW, in_force("a", "b")), NOW, 7)
     assert (state and [endpoint.host for endpoint in state.acknowledgers]) == expected
+
+
+def test_position_of_mariadb_counts_after_the_restart_of_any_listed_server() -> None:
+    wiped = mariadb_replica("b", 99, channels=(), uptime=MINUTE / 2)
+    servers = mariadb_primary(semi_sync=WAITS), mariadb_replica("a", 99, semi_sync=ON), wiped
+    assert "cannot be excluded" in planned(*servers, policy=in_force("a", "b")).refusal_reason
+
+
+@pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER, RecoveryKind.RESTARTED_PRIMARY])
+@pytest.mark.parametrize("site", ["east", ""])
+def test_durability_that_a_cluster_cannot_have_changes_no_recovery(kind: RecoveryKind, site: str) -> None:
+    is_restarted = kind is RecoveryKind.RESTARTED_PRIMARY
+    server = primary(reading=READ, semi_sync=SEMI_SYNC, data_center=site, read_only=is_restarted)
+    strict, ordinary = (
+        planned(server, live("a", site), live("b", site), kind=kind, policy=policy, any_target=True)
+        for policy in (PlanningPolicy(durability=CROSS_SITE), PlanningPolicy())
+    )
+    assert strict.chosen
+    assert strict.steps == ordinary.steps
+
+
+def wait_counts(plan: Plan) -> list[int]:
+    return [wait.replica_count for step in plan.steps for wait in step.operations_of(SetSemiSync) if wait.replica_count]
+
+
+def test_new_primary_does_not_wait_for_a_dead_replica() -> None:
+    server = primary(semi_sync=replace(WAITS, wait_for_replica_count=2, clients=3))
+    plan = planned(server, live("a"), live("b"), live("c", reading=UNREADABLE), policy=in_force(*"abc"))
+    assert wait_counts(plan) == [1]
+
+
+@pytest.mark.parametrize(
+    ("durability", "listed", "uptime", "is_restored"),
+    [
+        pytest.param(Durability.STRICT, "a", 2 * MINUTE, True, id="a replica is back"),
+        pytest.param(Durability.STRICT, "ab", 2 * MINUTE, False, id="lowered by hand"),
+        pytest.param(None, "ab", 2 * MINUTE, False, id="lowered by hand, without a durability"),
+        pytest.param(None, "ab", MINUTE / 2, True, id="lowered by a restart"),
+    ],
+)
+def test_wait_count_is_restored_unless_an_operator_lowered_it(
+    durability: Durability | None, listed: str, uptime: timedelta, is_restored: bool
+) -> None:
+    policy = in_force(*listed, durability=durability)
+    policy.remembered.wait_count = 2
+    for name in listed:
+        policy.remembered.acknowledgers.add(host=name, port=3306)
+    servers = primary(reading=READ, semi_sync=replace(WAITS, clients=2), uptime=uptime), live("a"), live("b")
+    assert wait_counts(reconciled(policy, *servers)) == ([2] if is_restored else [])
+    state = state_to_remember(Situation(snapshot(*servers), P, NOW, policy), NOW, 7) or policy.remembered
+    assert state.wait_count == (2 if is_restored else 1)
+
+
+@pytest.mark.parametrize(("clients", "expected"), [(0, ["a"]), (1, [])])
+def test_only_servers_that_would_release_commits_are_awaited(clients: int, expected: list[str]) -> None:
+    server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
+    servers = snapshot(server, live("a", channels=()), live("b", "east", channels=()))
+    awaited = awaited_servers(Situation(servers, P, NOW, in_force(durability=CROSS_SITE)))
+    assert [member.key.host for member in awaited] == expected
 
 
 @asynccontextmanager

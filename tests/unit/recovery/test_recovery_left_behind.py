@@ -20,6 +20,7 @@ REJOIN, REBUILD = BOTH = RecoveryKind.REJOIN, RecoveryKind.REBUILD
 FORMER = primary(reading=READ, read_only=True)
 FAILOVER = Recovery("f", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, successor=A, epoch=2, lost_replicas=(B,))
 NOT_STARTED = replace(FAILOVER, kind=RecoveryKind.SWITCHOVER, terms=Terms(start_replication=False))
+STOPPED = replica("b", io_state=ThreadState.OFF, sql_state=ThreadState.OFF)
 HALF_COPIED = (Step(1, StepKind.COPY, P, state=StepState.FAILED),)
 
 
@@ -40,6 +41,16 @@ CASES = {
     "lost replica": (replica("b", io_state=ThreadState.CONNECTING), [FAILOVER], BOTH),
     "stopped by hand": (replica("b", io_state=ThreadState.ON, sql_state=ThreadState.OFF), [FAILOVER], ()),
     "moved by hand": (replica("b", source=key("c"), io_state=ThreadState.ON), [FAILOVER], ()),
+    "preempted often": (FORMER, [FAILOVER, *[attempt(cancelled_by=f"{PREEMPTED_BY}{A}")] * 12], BOTH),
+    "down during two failovers": (
+        replica("b"),
+        [replace(FAILOVER, successor=key("c")), replace(FAILOVER, failed=key("c"), epoch=3)],
+        BOTH,
+    ),
+    "both threads stopped by hand": (STOPPED, [FAILOVER], ()),
+    "started without its threads": (replace(STOPPED, uptime=timedelta()), [FAILOVER], BOTH),
+    "started writable": (replica("b", read_only=False, uptime=timedelta()), [FAILOVER], (REJOIN,)),
+    "made writable": (replica("b", read_only=False), [FAILOVER], ()),
     "reset by hand": (replica("b", channels=()), [FAILOVER], ()),
 }
 
@@ -51,3 +62,10 @@ def test_ways_back(server: Instance, history: list[Recovery], expected: tuple[Re
         for index, recovery in enumerate(history)
     ]
     assert ways_back(server, A, absence_of(server.key, records), NOW) == expected
+
+
+@pytest.mark.parametrize(("hours", "expected"), [(4, ()), (5, BOTH)])
+def test_attempts_become_rare_but_never_end(hours: int, expected: tuple[RecoveryKind, ...]) -> None:
+    history, close_time = [FAILOVER, *[attempt()] * 100], NOW - timedelta(hours=hours)
+    records = [Record(recovery, False, 7, index, close_time=close_time) for index, recovery in enumerate(history)]
+    assert ways_back(FORMER, A, records, NOW) == expected

@@ -85,6 +85,12 @@ def test_server_that_the_cluster_needs_is_not_rebuilt() -> None:
     assert clone(sibling("p", semi_sync=acknowledging), waiting, sibling(semi_sync=acknowledging)).refusal is None
 
 
+def test_only_replica_is_rebuilt_after_the_command_that_the_refusal_names() -> None:
+    broken = sibling("p", semi_sync=SemiSync(replica_status=True), sql_state=ThreadState.OFF, sql_errno=1062)
+    assert "--durability async" in clone(broken, present(semi_sync=SemiSync(source_enabled=True))).refusal_reason
+    assert clone(broken, present(semi_sync=SemiSync(source_enabled=False))).refusal is None
+
+
 def test_no_rebuild_while_equal_gtids_may_hide_other_rows() -> None:
     rewound = present(rewind=Rewind(NOW, gtids(9, of=9), reused=True))
     assert "a second time" in clone(former(), rewound).refusal_reason

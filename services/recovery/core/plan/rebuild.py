@@ -79,7 +79,8 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
     if primary.semi_sync.source_enabled and is_required:
         return PlanRefusal.VETO, (
             f"commits on {primary.key} would wait for {server.key} during the copy:"
-            " add a replica that acknowledges, or lower the durability first"
+            f" add a replica that acknowledges, or `primacy policy set {primary.cluster_id} --durability async"
+            " --reason WHY` until the rebuild ends"
         )
     return None
 

@@ -13,6 +13,7 @@ from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
     EnableEvent,
+    Operations,
     RefuseAllWrites,
     SetReadOnly,
     SetSemiSync,
@@ -37,6 +38,7 @@ from services.recovery.core.safety.single_writer import possible_writers, why_se
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.value import altered
 
 _ATTEMPTS: Final = 10
 """Attempts at a step that needs stopped replication, 8 s each. MariaDB 11.8 takes a minute to stop it while it
@@ -87,7 +89,7 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
     promote = with_events(
         promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.policy
     )
-    protection = before_writes(run.situation(), successor)
+    protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))
     if not protection and run.policy.loss_rule is not LossRule.LOSSLESS:
         return promote
     protection = protection or how_to_protect(run.recovery.semi_sync_source, successor, _acknowledging_count(run))
@@ -99,6 +101,11 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
         undo=(*promote.undo, *undo),
         source=promote.source,
     )
+
+
+def _attainable(run: Run, wait: SetSemiSync) -> SetSemiSync:
+    """Return a wait of the new primary that counts on no dead or lost replica."""
+    return altered(wait, replica_count=max(1, min(wait.replica_count or 1, _acknowledging_count(run))))
 
 
 def as_replica(run: Run, step: Step) -> Step:
@@ -308,7 +315,7 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
     if durability := enforced(run.situation()):
         settings = desired(run.situation(), successor, successor)
         if settings and settings.source and acknowledging and not durability.is_strict:
-            yield step_on(successor, StepKind.SEMI_SYNC, (settings,))
+            yield step_on(successor, StepKind.SEMI_SYNC, (_attainable(run, settings),))
     elif protection := how_to_protect(waits, promote.apply(successor), acknowledging):
         yield step_on(successor, StepKind.SEMI_SYNC, protection)
     elif waits is not None:

@@ -119,7 +119,7 @@ def _acknowledgers(
         # A replica that had stopped receiving acknowledged nothing: another client may have taken its place.
         intact = [replica for replica in intact if replica.semi_sync.replica_status is not False]
     else:
-        moved = {member.key for member in situation.cluster if member.reading.last_check_valid}
+        moved = {member.key for member in situation.cluster if _has_kept_running(member, primary, situation.now)}
         moved -= {replica.key for replica in replicas}
         possible = {
             replica.key for replica in replicas if may_acknowledge(replica) and not _is_retired(situation, replica)
@@ -153,7 +153,8 @@ def _shows_waiting_commits(situation: Situation) -> bool:
     primary = situation.primary
     if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
         return False
-    return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas))
+    listed = (instance_of(situation.snapshot, key) for key in situation.policy.acknowledgers)
+    return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas, *listed))
 
 
 def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:
@@ -197,7 +198,12 @@ def flushes_each_commit(server: Instance) -> bool:
 
 def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
     """Return whether everything a replica acknowledged since the last good probe of the primary was read."""
-    if not replica.reading.last_check_valid or holding.replicated is None or replica.uptime is None:
+    return holding.replicated is not None and _has_kept_running(replica, failed, now)
+
+
+def _has_kept_running(replica: Instance, failed: Instance, now: datetime) -> bool:
+    """Return whether a server responds, and has not restarted since the last good probe of the primary."""
+    if not replica.reading.last_check_valid or replica.uptime is None:
         return False
     assert failed.reading.last_seen_time is not None
     return replica.uptime > now - failed.reading.last_seen_time
