@@ -70,7 +70,9 @@ def promote(work: AnyWork) -> StepResult:
     began = time.monotonic()
     if state.channels and not in_pair:
         work.credentials.remember(work.session, state.channels[0].name, work.command.recovery.cluster_id)
-    problem = _send_without_waiting(work, rest, in_pair=in_pair)
+    # A stop would wait for an IO thread that is still connecting to a silent host; a later step removes the channel.
+    is_stopping = not in_pair and any(channel.io_state is ThreadState.CONNECTING for channel in state.channels)
+    problem = "its IO thread has not stopped yet" if is_stopping else _send_without_waiting(work, rest, in_pair=in_pair)
     reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
     outcome = f"writable; but {problem}" if problem else "writable"
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))

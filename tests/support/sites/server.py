@@ -132,6 +132,7 @@ class Server:
             port=PORT,
             report_port=PORT,
         )
+        options = ("--defaults-file=/dev/null", *options[1:])  # `--no-defaults` also ignores what was persisted.
         command = ("env", f"MYSQLD_PARENT_PID={os.getpid()}", *self.distribution.program, *options, *further_options)
 
         def spawn() -> ServerProcess:
