@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from services.recovery.core.model.step import Step
 from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -23,12 +24,14 @@ class PlanningPolicy(Policy):
         remembered: What the registry has of the cluster; empty = nothing.
         acknowledgers: The servers that may acknowledge: those of `remembered`, and those enabled by later recoveries.
         reassigned: The servers that those recoveries have promoted or attached.
+        fences: The fences that those recoveries have attempted.
     """
 
     hands_off: Mapping[InstanceKey, str] = field(default_factory=dict)
     remembered: DurabilityState = field(default_factory=DurabilityState)
     acknowledgers: frozenset[InstanceKey] = frozenset()
     reassigned: frozenset[InstanceKey] = frozenset()
+    fences: tuple[Step, ...] = ()
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""

@@ -19,9 +19,9 @@ and locked out instead, and a later fence does the rest.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -50,7 +50,7 @@ from services.recovery.execute.steps import (
 )
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.commit_waits import BACKUP_LOCK, select_sessions, wait_cause
-from services.shared.mysql.errors import ConnectionLost, MysqlError, StatementFailed
+from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
 from services.shared.topology.server import Flavor, WaitCause
 
 _GRACE: Final = timedelta(milliseconds=100)
@@ -166,12 +166,12 @@ def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
         killed = {client for client in clients if work.session.kill(client, work.guard)}
         survivors = _writers_among(work, clients - killed)
         releases = queued and not survivors and not pending.done() and time.monotonic() < deadline_s
-        if releases:
-            work.send(SetSemiSync(source=False))
-        if _ends(pending, deadline_s - time.monotonic()) and pending.exception() is None:
+
+        def is_read_only() -> bool:
+            return _ends(pending, deadline_s - time.monotonic()) and pending.exception() is None
+
+        if release_commits(work, is_read_only) if releases else is_read_only():
             return len(killed)
-        if releases:
-            work.send(SetSemiSync(source=True), work.limits.fence_statement)
     if pending.done():
         pending.result()
     work.send(Kill(pending_id, whole_session=False), work.limits.fence_statement)
@@ -179,6 +179,21 @@ def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
     if survivors:
         problem = f"session {survivors[0]} may be writing: primacy's account needs SYSTEM_USER to end it"
     raise StatementFailed(str(work.session.key), 0, problem)
+
+
+def release_commits(work: AnyWork, is_read_only: Callable[[], bool]) -> bool:
+    """Switch the wait for replicas off, and on again unless the server becomes read-only; return whether it does."""
+    restore, bound = SetSemiSync(source=True), work.limits.fence_statement
+    try:
+        work.send(SetSemiSync(source=False))
+        if is_read_only():
+            return True
+        work.send(restore, bound)
+    except (ServerTimeout, ConnectionLost):  # The statement may have taken effect, and its session is closed.
+        with suppress(MysqlError), work.session.companion(work.settings.connection) as session:
+            replace(work, session=session).send(restore, bound)
+        raise
+    return False
 
 
 def _ends(pending: Future[None], timeout_s: float) -> bool:

@@ -20,8 +20,9 @@ from services.recovery.core.health.readiness import (
     login_failed,
     privileges_missing,
     replication_account_missing,
+    startup_problem,
 )
-from services.recovery.execute.queries import lacks_replication_account
+from services.recovery.execute.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import describe
@@ -171,13 +172,18 @@ class LoginChecks:
         self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
         await asyncio.sleep(self._next_login_s - now_s)
         session, limit = self._settings.session(server.key), TimeLimit(_TIMEOUT)
+        is_strict = self._node.policies.policy(server.cluster_id).is_strict
         try:
-            return await asyncio.get_running_loop().run_in_executor(threads, self._log_in, session, server, limit)
+            return await asyncio.get_running_loop().run_in_executor(
+                threads, self._log_in, session, server, limit, is_strict
+            )
         finally:
             limit.end()
             session.abort()
 
-    def _log_in(self, session: FencedSession, server: Instance, limit: TimeLimit) -> Condition | list[ReplicationUser]:
+    def _log_in(
+        self, session: FencedSession, server: Instance, limit: TimeLimit, is_strict: bool
+    ) -> Condition | list[ReplicationUser]:
         limit.begin(session.abort)
         try:
             with session:
@@ -188,6 +194,12 @@ class LoginChecks:
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
                 if lacks_replication_account(session, self._settings.credentials, server):
                     return replication_account_missing(self._node.name, server.key)
+                if (
+                    is_strict
+                    and session.dialect.mariadb
+                    and (problem := startup_problem(read_configuration(session, server)))
+                ):
+                    return problem
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
                 return [ReplicationUser.of(row) for row in rows]
         except KeyRefused:

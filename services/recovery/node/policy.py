@@ -116,6 +116,7 @@ class Policies:
             remembered=state,
             acknowledgers=frozenset((*map(key_from_proto, state.acknowledgers), *filter(None, enabled))),
             reassigned=frozenset(filter(None, reassigned)),
+            fences=tuple(step for step in steps if step.kind is StepKind.FENCE),
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:
@@ -126,6 +127,21 @@ class Policies:
 
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
         return self.policy(cluster_id, instance).mode is Mode.ACT
+
+    def why_not_reconciled(self, primary: Instance) -> str:
+        """Return what keeps primacy from applying the durability of a cluster, with the remedy; empty = nothing."""
+        policy = self.policy(primary.cluster_id, primary.key)
+        if policy.mode is not Mode.ACT:
+            return f"the mode is `{policy.mode.value}`: {remedy_of(policy.scope_of('mode'))}"
+        if (switch := self._node_state.registry.recoveries_off) is not None:
+            return (
+                f"recoveries are disabled by {author(switch.written)}: `primacy setting set recoveries on --reason WHY`"
+            )
+        if primary.maintenance is not None:
+            return f"{primary.key} is in maintenance by {primary.maintenance.owner}: see `primacy maintenance end`"
+        if primary.downtime is not None:
+            return f"{primary.key} is in downtime by {primary.downtime.owner}: see `primacy downtime end`"
+        return ""
 
     def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:
         """Return why a step may not run now; empty if it may.

@@ -183,9 +183,7 @@ class DurabilityKeeper:
                 self._recoveries.preempt(cluster_id, f"the recovery of {known.failed}", promotes=True)
 
     def _may_change(self, situation: Situation) -> bool:
-        primary = situation.primary
-        is_held = self._state.registry.recoveries_off or primary.downtime or primary.maintenance
-        return not is_held and self._node.policies.allows_changes(situation.cluster_id, primary.key)
+        return not self._node.policies.why_not_reconciled(situation.primary)
 
     def _start(self, primary: PublishedPrimary, schedule: _Schedule, steps: object) -> bool:
         """Start a reconciliation, unless the same steps were tried too recently; return whether it was started."""

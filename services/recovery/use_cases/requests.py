@@ -342,7 +342,10 @@ class Requests:
             situation = await with_configuration(situation, self._node.executor)
         if obstacle := why_unattainable(situation):
             return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
-        return self._dry_run(situation)
+        planned, hold = self._dry_run(situation), self._policies.why_not_reconciled(known.primary)
+        if hold and any(step.statements for step in planned.steps):
+            return replace(planned, refusal=PlanRefusal.NOT_ENABLED, refusal_reason=hold)
+        return planned
 
     def _instance(self, endpoint: InstanceKey) -> Instance:
         instance = self._policies.topology().at(endpoint)

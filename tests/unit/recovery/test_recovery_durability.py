@@ -14,10 +14,12 @@ from google.protobuf.message import Message
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
 from services.recovery.core.durability import FOREVER, awaited_servers, state_to_remember
+from services.recovery.core.health.readiness import startup_problem
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import LossState, Plan
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.operations import SetSemiSync
+from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.situation import Situation
 from services.shared.registry.items import FLEET
@@ -237,6 +239,25 @@ def test_only_servers_that_would_release_commits_are_awaited(clients: int, expec
     assert [member.key.host for member in awaited] == expected
 
 
+@pytest.mark.parametrize(
+    ("state", "minutes_ago", "is_proven"),
+    [(StepState.UNKNOWN, 0, False), (StepState.UNKNOWN, 1, True), (StepState.FAILED, 0, True)],
+)
+def test_interrupted_fence_voids_the_proof_until_the_next_reading(
+    state: StepState, minutes_ago: int, is_proven: bool
+) -> None:
+    server = primary(semi_sync=WAITS)
+    fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
+    assert bool(planned(server, live("a"), policy=replace(in_force("a"), fences=(fence,))).chosen) is is_proven
+
+
+@pytest.mark.parametrize(
+    ("option", "is_reported"), [("read_only=OFF", True), ("read_only=ON", False), ("tx_read_only=OFF", False)]
+)
+def test_server_that_starts_writable_is_reported(option: str, is_reported: bool) -> None:
+    assert bool(startup_problem(mariadb_primary(settings=ServerSettings(startup_options=(option,))))) is is_reported
+
+
 @asynccontextmanager
 async def keeping(*items: Message) -> AsyncIterator[Node]:
     """Run a node whose asynchronous cluster should be semi-synchronous; its changes wait for `executor.go_on`."""
@@ -277,3 +298,5 @@ async def test_no_reconciliation_starts_while_changes_are_forbidden(item: Messag
     async with keeping(item) as node:
         await eventually(lambda: node.node_state.registry.durability, within=10)
         assert not node.consensus.records
+        plan = await node.app.requests.plan_durability(P, None)
+        assert ("recoveries on" if isinstance(item, Setting) else "--mode act") in plan.refusal_reason

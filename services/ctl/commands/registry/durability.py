@@ -53,8 +53,7 @@ async def await_durability(session: CommandSession, policy: registry_pb2.Policy)
     while problem := await _why_pending(session, policy):
         if time.monotonic() > deadline_s:
             raise CtlError(
-                f"the policy is stored, but not in force yet: {problem}. The mode, a downtime, maintenance or the"
-                " off switch may hold it back; `primacy recoveries` shows the attempts",
+                f"the policy is stored, but not in force yet: {problem}; `primacy recoveries` shows the attempts",
                 Exit.REFUSED,
             )
         await asyncio.sleep(_POLL_S)
@@ -67,7 +66,7 @@ async def _why_pending(session: CommandSession, policy: registry_pb2.Policy) -> 
             return f"recovery {recovery.recovery_id} is running"
     plan, durability = await plan_durability(session, policy), values_of(policy)["durability"]
     for step in plan.steps:
-        if step.statements:
+        if step.statements and not plan.refusal:
             return f"{endpoint_text(step.instance)} still needs {step.statements[0]}"
     if plan.refusal or not durability.is_strict:
         return plan.refusal_reason

@@ -130,7 +130,12 @@ async def _set_durability(
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
     plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
-    if plan.refusal and (durability.is_strict or plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED):
+    is_held = plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_ENABLED
+    if (
+        plan.refusal
+        and not is_held
+        and (durability.is_strict or plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED)
+    ):
         raise CtlError(f"durability {value_text(durability)} is refused: {plan.refusal_reason}", Exit.REFUSED)
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:
@@ -138,6 +143,8 @@ async def _set_durability(
     if only_plan:
         return
     await write(session, lambda stub: stub.SetPolicy, request)
+    if is_held:
+        raise CtlError(f"the policy is stored, but not applied while {plan.refusal_reason}", Exit.REFUSED)
     if is_checked and not plan.refusal:
         with continues("the policy is stored, and recovery continues to apply it"):
             await await_durability(session, request.policy)

@@ -207,6 +207,18 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
     return problems
 
 
+def startup_problem(server: Instance) -> Condition | None:
+    """Return a problem if a MariaDB server of a strict cluster is known to have started writable."""
+    if server.settings is None or "read_only=OFF" not in server.settings.startup_options:
+        return None
+    evidence = f"{server.key} starts writable, so after a restart it may acknowledge commits without a replica"
+    remedy = (
+        "add `read_only = ON` under [mysqld] in its option file;"
+        " then `SET GLOBAL read_only = @@read_only` ends this report without a restart"
+    )
+    return not_ready("starts-writable", evidence, remedy, server.key)
+
+
 def login_failed(node: str, server: InstanceKey, error: str) -> Condition:
     remedy = f"check recovery's account on that server, and its password file on {node}"
     return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", remedy, server)

@@ -24,6 +24,8 @@ from services.recovery.core.model.plan import (
     LossState,
 )
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.operations import RefuseWriteTransactions, SetSemiSync
 from services.recovery.core.positions import Held, common, executed, missing, union, union_all
 from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.safety.no_avoidable_loss import abandoned
@@ -85,6 +87,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         return unknown, objection
     if last is None or primary.flavor is None or seen_time is None or timeout is None:
         return unknown, "the executed GTID set of the failed primary was never read"
+    if any(_may_have_ended_wait(step, primary.key, seen_time) for step in (*situation.policy.fences, *situation.steps)):
+        return unknown, "the primary stopped responding during a fence, which may have switched semi-sync off"
 
     possible, read = _acknowledgers(situation, holdings)
     needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, len(possible)) - len(read)
@@ -103,6 +107,22 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     most = received if _shows_waiting_commits(situation) else union(last, received)
     bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, now, has_ended)
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
+
+
+def _may_have_ended_wait(step: Step, primary: InstanceKey, seen_time: datetime) -> bool:
+    """Return whether a step is a fence that lost its connection after a change, and after the primary's last reading.
+
+    The lock-out of a stalled primary leaves the wait as it is.
+    """
+    is_interrupted = (step.kind, step.instance, step.state) == (StepKind.FENCE, primary, StepState.UNKNOWN)
+    if (
+        not is_interrupted
+        or step.start_time is None
+        or step.elapsed is None
+        or step.start_time + step.elapsed < seen_time
+    ):
+        return False
+    return bool(step.operations_of(SetSemiSync)) and not step.operations_of(RefuseWriteTransactions)
 
 
 def _acknowledgers(
