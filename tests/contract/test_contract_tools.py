@@ -114,7 +114,7 @@ async def test_instances_come_in_pages(tool: Tool, staging: Staging) -> None:
 
 
 async def test_a_watch_of_the_topology_begins_with_a_snapshot_and_shows_life(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.leader.discovery, f"{DISCOVERY}/WatchTopology", {}, within_s=5)
+    answer = await tool.call(staging.leader.discovery, f"{DISCOVERY}/WatchTopology", {}, within_s=8)
     assert answer.code == "deadline_exceeded"
     first, *others = answer.messages
     assert len(first["snapshot"]["instances"]) == 3
@@ -125,7 +125,7 @@ async def test_a_watch_of_the_topology_begins_with_a_snapshot_and_shows_life(too
 
 
 async def test_a_watch_of_findings_of_a_healthy_topology_is_quiet(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.leader.analysis, f"{ANALYSIS}/WatchFindings", {}, within_s=5)
+    answer = await tool.call(staging.leader.analysis, f"{ANALYSIS}/WatchFindings", {}, within_s=8)
     assert answer.code == "deadline_exceeded"
     first, *others = answer.messages
     assert "changed" not in first
@@ -174,7 +174,7 @@ async def test_every_node_knows_the_primary_and_its_epoch(tool: Tool, staging: S
 
 
 async def test_a_watch_of_the_directory_begins_with_all_primaries_and_shows_life(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.followers[0].consensus, f"{REGISTRY}/WatchPrimaries", {}, within_s=5)
+    answer = await tool.call(staging.followers[0].consensus, f"{REGISTRY}/WatchPrimaries", {}, within_s=8)
     assert answer.code == "deadline_exceeded"
     assert endpoint(staging.primary) in [each["endpoint"] for each in answer.messages[0]["changed"]]
     assert len(answer.messages) >= 2

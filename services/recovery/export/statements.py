@@ -131,7 +131,7 @@ def variable_sql(event: Event) -> str:
     data = reader.read(size)
     match ("string", "real", "integer", "row", "decimal")[result_type]:
         case "string":
-            return f"SET collation_connection = {collation};\n{assign} CAST(X'{data.hex()}' AS CHAR);\n"
+            return f"SET collation_connection = {collation};\n{assign} CAST(X{literal(data.hex())} AS CHAR);\n"
         case "real":
             return f"{assign} {struct.unpack('<d', data)[0]:.17e};\n"
         case "integer":

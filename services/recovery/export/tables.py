@@ -7,10 +7,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from pymysql.converters import escape_string
-
 from services.shared.mysql.connect import MysqlConnection
-from services.shared.mysql.dialect import identifier
+from services.shared.mysql.dialect import identifier, literal
 from services.shared.mysql.results import Row
 
 
@@ -59,7 +57,8 @@ class Table:
 
 def read_table(server: MysqlConnection, database: str, name: str) -> Table:
     """Return the current definition of a table; it has no columns if it is missing or the account may not see it."""
-    where = f"WHERE TABLE_SCHEMA = '{escape_string(database)}' AND TABLE_NAME = '{escape_string(name)}'"
+    schema, table = (f"_utf8mb4 X{literal(part.encode().hex())}" for part in (database, name))
+    where = f"WHERE TABLE_SCHEMA = {schema} AND TABLE_NAME = {table}"
     columns, index_parts, references = server.query_each(
         f"SELECT * FROM information_schema.COLUMNS {where} ORDER BY ORDINAL_POSITION",
         f"SELECT * FROM information_schema.STATISTICS {where} ORDER BY INDEX_NAME <> 'PRIMARY', SEQ_IN_INDEX",

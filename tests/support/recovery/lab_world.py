@@ -71,7 +71,7 @@ def executor_for(
         limits or StepLimits(),
         credentials=credentials,
         servers=known,
-        export_dir=fleet.primary.directory / "exports",
+        export_dir=next(iter(fleet)).directory / "exports",
     )
     return MysqlExecutor(settings)
 

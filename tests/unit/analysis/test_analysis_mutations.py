@@ -126,8 +126,6 @@ ACTIONABLE = {
     "StalledMaster": "DEAD_PRIMARY",  # Only in primacy.
     "DeadMaster": "DEAD_PRIMARY",
     "DeadMasterAndSomeReplicas": "DEAD_PRIMARY",
-    "LockedSemiSyncMaster": "LOCKED_SEMI_SYNC",
-    "MasterWithTooManySemiSyncReplicas": "TOO_MANY_SEMI_SYNC",
     "NoWriteableMasterStructureWarning": "READ_ONLY_PRIMARY",
     "DeadCoMaster": "DEAD_CO_PRIMARY",
     "DeadCoMasterAndSomeReplicas": "DEAD_CO_PRIMARY",
@@ -138,6 +136,8 @@ ACTIONABLE = {
     "DeadReplicationGroupMemberWithReplicas": "GROUP_MEMBER",
 }
 REGISTERED_ONLY = {
+    "LockedSemiSyncMaster",  # The reconciliation replaces the recoveries of these two.
+    "MasterWithTooManySemiSyncReplicas",
     "DeadMasterAndReplicas",
     "UnreachableMasterWithLaggingReplicas",
     "UnreachableMaster",

@@ -168,7 +168,7 @@ def test_a_position_without_a_time_is_the_present_one(tmp_path: Path, capsys: py
         "instances": [primary, one("db1", VALID, "db0")],
         "memory": {"instances": [{"instance": {"host": "db0"}, "suspect_time": "2026-03-01T11:59:52Z"}]},
     }
-    assert told(values, tmp_path, capsys)["db0:3306"] == ("LockedSemiSyncMaster", True)
+    assert told(values, tmp_path, capsys)["db0:3306"] == ("LockedSemiSyncMaster", False)
 
 
 def test_clusters_need_not_be_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
