@@ -88,9 +88,11 @@ async def return_from_snapshot(node: SuiteNode, fleet: Fleet, snapshot: Path) ->
     primary.resume()
     await primary.execute(*(f"INSERT INTO app.writes (id) VALUES ({number})" for number in range(3)))
     executed = await primary.variable("gtid_executed" if primary.flavor is Flavor.MYSQL else "gtid_current_pos")
+    log_size = (await primary.query("SHOW BINARY LOGS"))[-1]["File_size"]
 
     async def is_known() -> bool:
         instances = await node.instances()
+        assert instances[primary.endpoint].binlog_position.position >= log_size  # Not every probe reads it.
         return all(instances[server.endpoint].executed_gtid_set == executed for server in (primary, replica))
 
     await eventually(is_known, within=20)

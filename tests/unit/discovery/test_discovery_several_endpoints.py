@@ -247,7 +247,7 @@ def test_mariadb_replica_belongs_to_its_primary_at_an_unreachable_address(primar
     topology, merging = taken(*([mariadb_primary()] if primary_first else []), mariadb_replica())
     merging.apply(result(REFUSED, of="vip", at_s=1))
     take(merging, [mariadb_primary("s"), mariadb_replica()], at_s=2)
-    assert (topology.instances.keys(), len(topology.clusters)) == ({key("p"), key("s")}, 1)
+    assert (set(topology.instances), len(topology.clusters)) == ({key("p"), key("s")}, 1)
     # Both restart, and the second address responds first.
     take(merging, [mariadb_primary(), mariadb_replica(source_server_id=0, io_state=ThreadState.CONNECTING)], at_s=5)
     assert topology.instances[key("s")].sources == (key("p"),)
