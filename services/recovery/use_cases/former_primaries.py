@@ -90,7 +90,7 @@ class FormerPrimaries:
         for primary, writers in without_writer(topology, node_state.primaries):
             self._reconcile_cluster(primary, writers)
         for primary, writer in deserted_primaries(topology, node_state.primaries):
-            if self._is_check_due(primary) and not self._held_back(primary):
+            if self._is_check_due(primary) and not (node_state.registry.recoveries_off or self._held_back(primary)):
                 self._recoveries.start(primary.cluster_id, partial(self._adopt, primary, writer))
         for primary in node_state.primaries.values():
             if node_state.records_about(primary.cluster_id, primary.endpoint):

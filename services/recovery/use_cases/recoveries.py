@@ -11,6 +11,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from types import TracebackType
@@ -46,7 +47,7 @@ NO_BLOCK: Final = timedelta()
 """Block period of requested recoveries: none."""
 
 
-_RECONCILE_S: Final = 3.0
+_HOUSEKEEPING_S: Final = 3.0
 """Longest wait of a request for a running reconciliation."""
 _SHORT_REST_S: Final = 0.2
 """Pause on a cluster after its recovery was refused or lost its lease."""
@@ -75,7 +76,8 @@ class Recoveries:
         self._tasks = asyncio.TaskGroup()
         self._working: dict[str, asyncio.Task[None]] = {}
         self._resting: set[str] = set()
-        self._reconciling: set[str] = set()
+        self._housekeeping: set[str] = set()
+        """Clusters whose work is short, was not requested, and keeps the primary."""
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
         self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
@@ -110,6 +112,7 @@ class Recoveries:
         """
         if cluster_id in self._working or (cluster_id in self._resting and not even_if_resting):
             return False
+        self._housekeeping.add(cluster_id)
         self._working[cluster_id] = self._tasks.create_task(self._run(cluster_id, work, reply))
         return True
 
@@ -130,7 +133,7 @@ class Recoveries:
             self._rest(cluster_id, _LONG_REST_S)
         finally:
             del self._working[cluster_id]
-            self._reconciling.discard(cluster_id)
+            self._housekeeping.discard(cluster_id)
             self._changed()
 
     def _fail_reply(self, reply: asyncio.Future[Any] | None, error: Exception) -> None:
@@ -159,13 +162,16 @@ class Recoveries:
             if not result.done():
                 result.set_result(self._node.state.records[recovery.recovery_id].recovery)
 
-        if recovery.cluster_id in self._reconciling:  # It is short, and the caller could not have known about it.
-            await asyncio.wait([self._working[recovery.cluster_id]], timeout=_RECONCILE_S)
         if recovery.kind.begins_with_freeze:
             await self._end_attachment(recovery)
+        with suppress(TimeoutError):  # The caller could not have known about such work, so it is no reason to refuse.
+            async with asyncio.timeout(_HOUSEKEEPING_S):
+                while recovery.cluster_id in self._housekeeping:
+                    await asyncio.wait([self._working[recovery.cluster_id]])
         if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
             other = self._node.state.open_record(recovery.cluster_id)
             raise RecoveryOpen(recovery.cluster_id, other.recovery.recovery_id if other else "about to be registered")
+        self._housekeeping.discard(recovery.cluster_id)
         try:
             return await result
         except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
@@ -193,8 +199,8 @@ class Recoveries:
             DomainError, JournalRefused: The log refused the registration or a later write.
         """
         _join(recovery)
-        if recovery.kind is RecoveryKind.RECONCILE:
-            self._reconciling.add(recovery.cluster_id)
+        if recovery.kind not in (RecoveryKind.RECONCILE, RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN):
+            self._housekeeping.discard(recovery.cluster_id)
         guard = self._node.lease.guard()
         if guard is None:
             raise LeaseLost("the lease expired before the recovery started")
@@ -214,6 +220,7 @@ class Recoveries:
     async def adopt(self, record: Record) -> None:
         """Adopt an open recovery and continue it; after repeated internal errors it is closed in its current state."""
         _join(record.recovery)
+        self._housekeeping.discard(record.recovery.cluster_id)
         guard = self._node.lease.guard()
         if guard is None:
             return

@@ -38,7 +38,9 @@ QUICK = {
 }
 
 
-async def closed(suite: Suite, kind: pb.RecoveryKind.ValueType, failed: LabInstance) -> pb.Recovery:
+async def closed(
+    suite: Suite, kind: pb.RecoveryKind.ValueType, failed: LabInstance, by: str = "automatic"
+) -> pb.Recovery:
     """Wait until the newest recovery of a kind of an instance has ended; return it, whose story must be complete."""
 
     async def over() -> pb.Recovery | None:
@@ -48,14 +50,14 @@ async def closed(suite: Suite, kind: pb.RecoveryKind.ValueType, failed: LabInsta
 
     recovery = await eventually(over, within=60, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     assert recovery is not None
-    assert_tells_its_story(recovery)
+    assert_tells_its_story(recovery, by)
     return recovery
 
 
-def assert_tells_its_story(recovery: pb.Recovery) -> None:
+def assert_tells_its_story(recovery: pb.Recovery, by: str = "automatic") -> None:
     """Check that nothing of a record is left open: who began it, why, each step, how it ended."""
     text = MessageToJson(recovery)
-    assert recovery.started_by == "automatic", text
+    assert recovery.started_by == by, text
     assert recovery.steps, text
     begun = [step for step in recovery.steps if step.kind != pb.STEP_KIND_LOCK_OUT]
     assert all(step.state > pb.Step.STATE_RUNNING for step in begun), text
@@ -291,7 +293,7 @@ async def former_primary_with_more_stays_apart(suite: Suite, fleet: Fleet) -> No
     assert former.loss.gtid_set.startswith(p.server_uuid)
     request = pb.StartRejoinRequest(instance=topology_pb2.Endpoint(host=p.host, port=p.port), requested_by="ada")
     await suite.node(1).recovery.StartRejoin(request, timeout=10)
-    apart = await closed(suite, pb.RECOVERY_KIND_REJOIN, p)
+    apart = await closed(suite, pb.RECOVERY_KIND_REJOIN, p, by="ada")
     assert apart.state == pb.Recovery.STATE_FAILED, MessageToJson(apart)
     assert former.loss.gtid_set in (apart.extra.possibly_acknowledged, apart.extra.unknown), MessageToJson(apart)
     assert not apart.extra.never_acknowledged
