@@ -126,9 +126,12 @@ async def _records(node: SuiteNode, messages: list[Any]) -> None:
 
 
 async def _registry(node: SuiteNode, messages: list[Any]) -> None:
-    items: list[Any] = []  # The test replaces no item, so it needs no keys.
+    items: list[Any] = []
     for message in messages:
-        items = [item for item in (*items, *message.changed) if item not in message.removed]
+        for changed in message.changed:  # The state of the only cluster is the only item that is replaced.
+            is_state = changed.HasField("durability_state")
+            items = [*(item for item in items if not (is_state and item.HasField("durability_state"))), changed]
+        items = [item for item in items if item not in message.removed]
     for kind in registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name:
         plural = f"{kind}s".replace("cys", "cies")
         listed = await _call(node, f"List{plural.title().replace('_', '')}")
