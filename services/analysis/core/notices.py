@@ -12,7 +12,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from itertools import islice
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
@@ -135,8 +134,8 @@ def _by_instance(notices: Iterable[Notice]) -> Mapping[InstanceKey, tuple[Notice
     return {key: tuple(group) for key, group in by_instance.items()}
 
 
-_MOVED_PERIODS: Final = 5
-_FEW_CLUSTERS: Final = 10
+_MOVED_PER_SECOND: Final = 100
+"""Servers whose new positions are compared each second: as many as discovery sends readings of healthy clusters."""
 
 
 class Reviewer:
@@ -193,10 +192,13 @@ class Reviewer:
     def note_doubts(self, judged: Mapping[InstanceKey, FindingKind]) -> None:
         """Schedule the checks of each second.
 
-        These are the clusters in which any node has an actionable finding, because nodes may disagree, and a fifth of
+        These are the clusters in which any node has an actionable finding, because nodes may disagree, and some of
         those with new readings, the longest waiting first.
         """
-        for cluster_id in list(islice(self._moved, max(_FEW_CLUSTERS, len(self._moved) // _MOVED_PERIODS))):
+        remaining = _MOVED_PER_SECOND
+        while self._moved and remaining > 0:
+            cluster_id = next(iter(self._moved))
+            remaining -= len(self._view.members(cluster_id))
             del self._moved[cluster_id]
             self._due.add(cluster_id)
         doubted = {key for key, kind in judged.items() if kind.actionable} | set(self._peers.instances())

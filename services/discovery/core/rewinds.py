@@ -30,7 +30,7 @@ def has_restarted(old: Instance, new: Instance) -> bool:
     if old.uptime is None or new.uptime is None or old.gtid_read_time is None or new.gtid_read_time is None:
         return False
     elapsed = new.gtid_read_time - old.gtid_read_time
-    return new.uptime < old.uptime - _ROUNDING or new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
+    return new.uptime < elapsed + min(_ROUNDING, old.uptime - _ROUNDING)
 
 
 def needs_log_sizes(old: Instance, new: Instance) -> bool:
