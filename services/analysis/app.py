@@ -47,6 +47,8 @@ READS_AT_ONCE: Final = 32
 FULL_PASS_PERIOD_S: Final = 1.0
 FULL_PASS_SLICE: Final = 200
 """Instances that a full pass evaluates before it yields to other tasks: a few milliseconds."""
+_MOST_REVIEWED: Final = 200
+"""About as many instances are reviewed each second, so that the start of a large fleet leaves CPU for its probes."""
 REVIEW_SLICE: Final = 30
 """The same for checks and conditions, which take up to 0.25 ms per instance."""
 _MOST_PROVED: Final = 500
@@ -240,7 +242,7 @@ class AnalysisApp:
             self._publish(self._analyst.matured(since, pass_time))
             self._analyst.note_doubts()
             self._analyst.note_time(pass_time, connected=bool(self._alive))
-            for _ in range(self._analyst.clusters_due):  # Later ones wait for the next pass.
+            for _ in range(_MOST_REVIEWED // REVIEW_SLICE):  # Further clusters wait for the next pass.
                 if not self._analyst.clusters_due:
                     break
                 self._publish(self._analyst.review(self._clock(), REVIEW_SLICE))

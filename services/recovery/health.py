@@ -40,7 +40,7 @@ _TICK_S: Final = 0.5
 _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
-_CPU_SHARE, _CPU_BURST_S = 0.08, 0.5
+_CPU_SHARE, _CPU_BURST_S = 0.05, 0.5
 """The budget of rehearsals: their share of a core, and the most that can be saved up."""
 _REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
 """Interval of rehearsals while only positions change: the least one, and that of a large fleet."""

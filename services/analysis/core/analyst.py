@@ -391,7 +391,7 @@ class Analyst:
                 self._findings[key] = after
                 self._note_wait(after)
                 changed.add(key)
-        self._reviewer.note(changed)
+        self._reviewer.note_urgent(changed)
         return self._changes(changed)
 
     def _changes(

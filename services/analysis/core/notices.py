@@ -8,8 +8,8 @@ as the current lag. Only its start and its end count as changes.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections import OrderedDict, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -148,7 +148,7 @@ class Reviewer:
         self._peers = peers
         self._verdicts = verdicts
         self._recoveries: dict[str, dict[str, EndedRecovery]] = {}
-        self._due: set[str] = set()
+        self._due: OrderedDict[str, None] = OrderedDict()
         self._moved: dict[str, None] = {}  # Clusters with new readings since their last check.
         self._progress: dict[str, dict[InstanceKey, Progress]] = {}
         self._conditions: defaultdict[str, Conditions] = defaultdict(Conditions)
@@ -158,8 +158,14 @@ class Reviewer:
     def note(self, keys: Iterable[InstanceKey], clusters: Iterable[str] = ()) -> None:
         """Schedule a check of the clusters of these instances, and of these clusters."""
         instances = self._view.instances
-        self._due.update(instances[key].cluster_id for key in keys if key in instances)
-        self._due.update(clusters)
+        self._due.update((instances[key].cluster_id, None) for key in keys if key in instances)
+        self._due.update(dict.fromkeys(clusters))
+
+    def note_urgent(self, keys: Collection[InstanceKey]) -> None:
+        """Schedule a check of the clusters of these instances before all others."""
+        self.note(keys)
+        for instance in filter(None, map(self._view.instances.get, keys)):
+            self._due.move_to_end(instance.cluster_id, last=False)
 
     def note_moved(self, cluster_ids: Iterable[str]) -> None:
         """Schedule checks after readings in which only times and positions are new."""
@@ -168,7 +174,7 @@ class Reviewer:
     def note_time(self, now: datetime, *, stale: bool) -> None:
         """Schedule the checks of clusters whose conditions change with time; `stale`: discovery is silent."""
         self._due.update(
-            cluster_id
+            (cluster_id, None)
             for cluster_id, conditions in self._conditions.items()
             if stale is not self._stale or (conditions.alarm_time is not None and conditions.alarm_time <= now)
         )
@@ -183,7 +189,7 @@ class Reviewer:
     def take_recoveries(self, recoveries: Iterable[EndedRecovery]) -> None:
         for recovery in recoveries:
             self._recoveries.setdefault(recovery.cluster_id, {})[recovery.recovery_id] = recovery
-            self._due.add(recovery.cluster_id)
+            self._due[recovery.cluster_id] = None
 
     @property
     def due(self) -> int:
@@ -200,7 +206,7 @@ class Reviewer:
             cluster_id = next(iter(self._moved))
             remaining -= len(self._view.members(cluster_id))
             del self._moved[cluster_id]
-            self._due.add(cluster_id)
+            self._due[cluster_id] = None
         doubted = {key for key, kind in judged.items() if kind.actionable} | set(self._peers.instances())
         self.note(doubted)
 
@@ -216,7 +222,7 @@ class Reviewer:
         changed: set[InstanceKey] = set()
         clusters = []
         while self._due and most > 0:
-            cluster_id = self._due.pop()
+            cluster_id, _ = self._due.popitem(last=False)
             view = self.view_of(cluster_id, findings, limits, now)
             most -= len(view.instances)
             changed |= self.notices.take(cluster_id, reported_notices(view, limits), now)

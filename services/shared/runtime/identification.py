@@ -214,6 +214,8 @@ class LoopbackIdentities:
             is_open: Returns whether the connection is still open, if the server knows: then its port was not reused.
         """
         host, _, port = address_of(peer).rpartition(":")
+        if not port.isdigit():  # gRPC no longer knows the peer of a call that was cancelled.
+            return UNKNOWN
         client = (host.strip("[]"), int(port))
         owner = self._owner(client)
         if owner is None:
