@@ -30,7 +30,7 @@ _INSTEAD: Final = {
     ),
     "take-master": "use `graceful-master-takeover-auto`, or `primacy switchover`",
     "regroup-replicas": "use `relocate-replicas`, or `recover` if the source is dead",
-    "gtid-errant-reset-master": "it would discard the binary log; use `gtid-errant-inject-empty`",
+    "gtid-errant-reset-master": "it would discard the binary log; use `primacy rebuild`",
     "flush-binary-logs": "run FLUSH BINARY LOGS on the server",
     "register-hostname-unresolve": _VIRTUAL_NAMES,
     "deregister-hostname-unresolve": _VIRTUAL_NAMES,

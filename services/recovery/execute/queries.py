@@ -248,6 +248,12 @@ _ACCOUNTS: Final = (
     "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges WHERE PRIVILEGE_TYPE = {privilege}"
     " AND GRANTEE <> CONCAT('''', REPLACE(CURRENT_USER(), '@', '''@'''), '''') ORDER BY GRANTEE"
 )
+_PRIVILEGED_CLIENTS: Final = (
+    "SELECT DISTINCT CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM information_schema.processlist"
+    " WHERE user NOT IN ('root', SUBSTRING_INDEX(USER(), '@', 1)) AND command NOT LIKE 'Binlog Dump%'"
+    " AND QUOTE(user) IN (SELECT SUBSTRING_INDEX(GRANTEE, '@', 1) FROM information_schema.user_privileges"
+    " WHERE PRIVILEGE_TYPE = {privilege})"
+)
 _NAMED: Final = 5
 
 
@@ -264,6 +270,12 @@ def unbound_accounts(session: FencedSession) -> str | None:
         return ""
     named = ", ".join(accounts[:_NAMED]) + (f" and {len(accounts) - _NAMED} more" if len(accounts) > _NAMED else "")
     return f"{named} may still write ({privilege}): primacy's account needs SUPER to prevent it"
+
+
+def privileged_clients(session: FencedSession) -> set[str]:
+    """Return the connected clients whose accounts MariaDB's `read_only` does not bind, except root and primacy."""
+    select = _PRIVILEGED_CLIENTS.format(privilege=literal(exempting_privilege(session.dialect)))
+    return {str(row["client"]) for row in session.query(select)[0]}
 
 
 def how_read_only(who: str | None) -> str:

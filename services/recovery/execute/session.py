@@ -99,6 +99,8 @@ class FencedSession:
         """A statement that changes the server was sent."""
         self.unpromoted = False
         """A promotion has read the server as read-only, and has not sent the operation that enables writes."""
+        self.privileged_clients: set[str] = set()
+        """MariaDB: those that were connected before this session locked them out."""
         self.progress = ""
         """What a long wait has observed last, in one sentence."""
         self.running = ""

@@ -11,15 +11,16 @@ of a prepared XA transaction ignores it. A global read lock blocks all of them. 
 until the old primary replicates, so its position cannot change. If the session is lost, `tx_read_only` is still on.
 
 After the switchover the old primary is an ordinary replica, on which administrators can write. A client that keeps
-writing to the old address would lose these changes. So before the lock is released, the server is checked for clients
-with blocked writes. If there are any, `tx_read_only` is set again after the applier has started, which keeps its
-initial value.
+writing to the old address would lose these changes. So if privileged clients other than root were connected to either
+primary, or any client's write waits for the lock, `tx_read_only` is set again after the applier has started, which
+keeps its initial value.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -52,6 +53,7 @@ from services.recovery.execute.queries import (
     changes_data,
     end_of_log,
     how_read_only,
+    privileged_clients,
     read_configuration,
     read_server,
     read_settings,
@@ -191,8 +193,25 @@ def block_every_account(work: AnyWork) -> None:
         work.send(operation, progress_deadline)
 
 
+def _note_privileged_clients(work: AnyWork) -> None:
+    if work.session.dialect.mariadb:
+        with suppress(StatementFailed):  # The query may need a temporary file, and must not prevent a fence.
+            work.session.privileged_clients |= privileged_clients(work.session)
+
+
+def _known_privileged_clients(work: AnyWork) -> list[str]:
+    """Return the privileged clients of a former primary, or else of its successor: they may come back at any time."""
+    clients, successor = work.session.privileged_clients, work.command.recovery.successor
+    if not clients and successor is not None:
+        with suppress(MysqlError), work.settings.session(successor) as session:
+            clients = privileged_clients(session)
+    return sorted(clients)
+
+
 def fence_former(work: Work[FenceCommand]) -> StepResult:
     """Make a former primary read-only; if it already replicates, it stays an ordinary replica."""
+    if not work.command.urgent and not work.instance.stalled:
+        _note_privileged_clients(work)
     result = fence(work)
     state = result.reading
     in_hurry = work.command.urgent or state is None or not state.replicating
@@ -223,9 +242,10 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
 
     Return an addition to the outcome.
     """
+    known = _known_privileged_clients(work)
     work.send(SetReadLock(True), work.limits.block_wait)
     work.admit(work.limits.block_wait)
-    clients, refused = _still_writing(work), None
+    clients, refused = known or _still_writing(work), None
     try:
         work.send_all(start)
     except StepFailed as failed:
@@ -237,9 +257,8 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
         raise refused
     if not clients:
         return ""
-    return (
-        f"; {', '.join(clients)} still writes here, and the server is {how_read_only(unbound_accounts(work.session))}"
-    )
+    evidence = f"{clients[0]} could write here" if known else f"{', '.join(clients)} still writes here"
+    return f"; {evidence}, and the server is {how_read_only(unbound_accounts(work.session))}"
 
 
 def _lock_out_on_failure(work: AnyWork, follow: Callable[[], StepResult]) -> StepResult:
@@ -321,6 +340,7 @@ def block(work: AnyWork) -> StepResult:
     if behind:
         return StepResult(work.number, StepState.SKIPPED, behind)
     work.session.take(work.guard)
+    _note_privileged_clients(work)
     began = time.monotonic()
     if mariadb:
         block_every_account(work)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 
+import pymysql
 import pytest
 
 from services.recovery.core.model.plan import LossState
@@ -45,6 +47,25 @@ async def test_administrators_that_write_all_the_time_lose_nothing_in_a_switchov
                 await eventually(partial(has_all, each, {0, *acknowledged(applications)}), within=10)
         finally:
             node_state.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_privileged_application_that_reconnects_late_cannot_write_to_the_old_primary(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    (p, r1), app = fleet, fleet.credentials.app
+    await p.execute(f"GRANT ALL ON *.* TO {app.user}")
+    world = await LabWorld.of(fleet)
+    connect = partial(pymysql.connect, host=p.host, port=p.port, user=app.user, password=app.password)
+    try:
+        with await asyncio.to_thread(connect):
+            finished = await world.switch_over(Terms(key_of(r1)))
+        assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+        with await asyncio.to_thread(connect) as connection, pytest.raises(pymysql.MySQLError, match="1792"):
+            await asyncio.to_thread(connection.query, "INSERT INTO app.writes (id) VALUES (1)")
+        await insert(r1, 2)
+        await eventually(partial(has_all, p, {2}), within=10)
+    finally:
+        world.executor.stop()
 
 
 async def prepare(instance: LabInstance, number: int) -> None:

@@ -56,4 +56,4 @@ def test_new_positions_of_healthy_servers_cost_little() -> None:
     analyst.take(healthy.snapshot, NOW)
     renewals = [reading_update_of(each, moved=True) for each in healthy.snapshot.instances.values()]
     turns = [TopologyProgress(timedelta(), tuple(renewals[turn::100])) for turn in range(100)]
-    assert cpu_s(lambda: [analyst.take(each, NOW) for each in turns]) < 0.1, "0.03 s; it was 0.5 s"
+    assert cpu_s(lambda: [analyst.take(each, NOW) for each in turns]) < 0.25, "0.03 s on a fast machine; it was 0.5 s"

@@ -102,7 +102,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
     if first.sources:
         return (
             "every server of the cluster is a replica",
-            f"`primacy topology {view.name}` shows them; primacy failover promotes one",
+            f"`primacy topology {view.name}` shows them; `primacy failover {view.name}` promotes one",
         )
     return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
 
@@ -270,7 +270,7 @@ def impaired(view: ClusterView) -> Iterator[Seen]:
         }
         words = [text for text, holds in signs.items() if holds]
         if words:
-            switchover = f"`primacy switchover {instance.key}`, while it still responds"
+            switchover = f"`primacy switchover {instance.key} --choose`, while it still responds"
             remedy = switchover if instance.key == view.cluster.primary else "check its disks, locks and connections"
             yield Seen(instance.key, "; ".join(words), remedy)
 
