@@ -72,6 +72,7 @@ class Checker:
         self._patience = patience
         self._promotions: list[Promotion] = []
         self._manual: Promotion | None = None
+        self._rivals: set[str] = set()
         self._announced_limit = math.inf
 
     async def persists(self, problem: Callable[[], Awaitable[str]], limit_s: float, *, judged: bool = True) -> str:
@@ -252,12 +253,12 @@ class Checker:
         promotions = sorted(history.promotions, key=lambda promotion: promotion.end_time)
         # Rows on a writer that a critical finding names are not lost silently: an operator decides about them.
         findings = await self._sites.call(Api.findings) if lost and self._manual else ()
-        rivals = {
+        self._rivals |= {
             endpoint_text(finding.instance)
             for finding in findings
             if finding.kind == analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER
         }
-        lost = [write for write in lost if write.server not in rivals]
+        lost = [write for write in lost if write.server not in self._rivals]
         for violation, evidence in judge_loss(lost, promotions, history.restarts).items():
             self.outcome.violate(violation, evidence)
         count = sum(
