@@ -15,6 +15,7 @@ from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
     why_abandons,
+    why_not_reconnect,
     why_only_copy,
     why_wait_for_replicas,
 )
@@ -25,7 +26,7 @@ from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
-from services.shared.topology.server import GroupState, MariadbGtidState
+from services.shared.topology.server import CommitWait, GroupState, MariadbGtidState, WaitCause
 from tests.support.recovery.topologies import (
     NOW,
     READ,
@@ -54,6 +55,11 @@ OWN = f"{gtids(100)},{replica('b').server_uuid}:1"
 WRITABLE = replica("b", read_only=False)
 PROMOTED = replica("b", read_only=False, channels=())
 SILENT = replica("b", reading=UNREADABLE)
+FENCED = {"fence": StepResult(1, StepState.DONE)}
+LOCKED_OUT = {"fence": FenceResult(1, StepState.FAILED, locked_out=True)}
+REPLACED = {"former_primaries": {B}}
+STALLED = primary(reading=READ, commit_wait=CommitWait(NOW, WaitCause.STORAGE))
+STALLED_FORMER = replace(PROMOTED, commit_wait=STALLED.commit_wait, tx_read_only=True)
 CO_PRIMARY = primary(channels=replica("p", source=B).channels)
 
 
@@ -78,6 +84,17 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
     "forced": (primary(), {**REFUSED, **FORCED}, Waiver.OVERRIDE),
     "forced, fence required": (primary(), {**FENCE_REQUIRED, **FORCED}, FORBIDS),
     "switchover loses its primary": (primary(), {"kind": RecoveryKind.SWITCHOVER}, FORBIDS),
+    "fenced, and writable again": (primary(reading=READ), FENCED, FORBIDS),
+    "stalled": (STALLED, {}, FORBIDS),
+    "stalled and read-only": (replace(STALLED, read_only=True), {}, NO_WRITER),
+    "stalled, fenced by a hook": (STALLED, FENCED, NO_WRITER),
+    "stalled and locked out": (STALLED, LOCKED_OUT, Waiver.STALLED_PRIMARY),
+    "the same in a switchover": (STALLED, {**LOCKED_OUT, "kind": RecoveryKind.SWITCHOVER}, FORBIDS),
+    "stalled former primary": (STALLED_FORMER, {**REPLACED, **FENCED}, Waiver.STALLED_PRIMARY),
+    "stalled, not locked out": (replace(STALLED_FORMER, tx_read_only=False), REPLACED, FORBIDS),
+    "its disk works again": (replace(STALLED_FORMER, commit_wait=None), REPLACED, FORBIDS),
+    "stalled, then silent": (silent(STALLED_FORMER), REPLACED, Waiver.FORMER_PRIMARY),
+    "stalled, never replaced": (STALLED_FORMER, {"former_primaries": None}, FORBIDS),
     "read-only replica": (replica("b"), {}, NO_WRITER),
     "setting not known": (replica("b", read_only=None), {}, FORBIDS),
     "writable replica": (WRITABLE, {}, FORBIDS),
@@ -255,3 +272,11 @@ def test_known_loss_waits_for_replicas(servers: list[Instance], waits: bool) -> 
     assert bool(why_wait_for_replicas(cluster, candidate, loss)) is waits
     assert not why_wait_for_replicas(replace(cluster, automatic=False), candidate, loss)
     assert not why_wait_for_replicas(cluster, candidate, Loss(LossState.UNKNOWN))
+
+
+def test_io_thread_is_not_restarted_if_that_deletes_unapplied_transactions() -> None:
+    stopped = mariadb_replica("a", 110, sql_state=ThreadState.OFF)
+    assert "would delete its relay log" in why_not_reconnect(replace(stopped, executed_gtid_set="0-1-100"), P)
+    assert not why_not_reconnect(stopped, P)
+    assert not why_not_reconnect(replace(mariadb_replica("a", 110), executed_gtid_set="0-1-100"), P)
+    assert "no longer replicates" in why_not_reconnect(PROMOTED, P)

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.plan import Loss
-from services.recovery.core.operations import dialect_of
+from services.recovery.core.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.positions import (
     applied_all,
     by_position,
@@ -30,7 +30,6 @@ from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation, read_from
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -140,8 +139,8 @@ def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:
     channel = channel_from(instance, source)
     if channel is None:
         return f"it no longer replicates from {source}"
-    keeps_log = not (dialect_of(instance).mariadb and channel.gtid_positioning) or channel.sql_state is ThreadState.ON
-    if keeps_log or applied_all(instance, source):
+    stopped = StopReplica(Threads.IO, channel.name).apply(instance)
+    if not StartReplica(Threads.IO, channel.name).discards_relay_log(stopped) or applied_all(instance, source):
         return ""
     return "its applier is stopped: a start of its IO thread would delete its relay log"
 
