@@ -225,6 +225,11 @@ class InventedReplicas:
         serve = [self._loop.create_server(lambda: _Connection(self), sock=each) for each in self._listeners]
         servers = [self._loop.run_until_complete(each) for each in serve]
         self._loop.run_forever()
+        # asyncio leaks a connection that is still being accepted when its server closes.
+        for listener in self._listeners:
+            self._loop.remove_reader(listener)
+        if accepting := asyncio.all_tasks(self._loop):
+            self._loop.run_until_complete(asyncio.wait(accepting))
         for server in servers:
             server.close()
         for connection in self.connections:
