@@ -168,8 +168,8 @@ class RecoveryApp:
             if blocked is None:
                 self._begin(finding.cluster_id, partial(self._recover, finding))
             elif blocked.blocker is BlockerKind.RECOVERY_OPEN:
-                whom = f"{PREEMPTED_BY}{finding.instance}"
-                self._recoveries.preempt(finding.cluster_id, whom, promotes=self._blockers.waits_to_promote(finding))
+                by = f"{PREEMPTED_BY}{finding.instance}"
+                self._recoveries.preempt(finding.cluster_id, by, promotes=self._blockers.waits_to_promote(finding))
             await self._pace.yield_to_loop()
 
     def _may_begin(self, cluster_id: str) -> bool:

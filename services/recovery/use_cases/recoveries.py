@@ -48,7 +48,7 @@ NO_BLOCK: Final = timedelta()
 
 
 _HOUSEKEEPING_S: Final = 3.0
-"""Longest wait of a request for a running reconciliation."""
+"""Longest wait of a request for short automatic work, such as a reconciliation, a fence or a rejoin."""
 _SHORT_REST_S: Final = 0.2
 """Pause on a cluster after its recovery was refused or lost its lease."""
 _LONG_REST_S: Final = 5.0

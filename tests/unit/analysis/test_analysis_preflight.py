@@ -598,9 +598,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             ),
             id="probes of one replica see too little",
         ),
-        pytest.param(
-            MY, R1, reading(replication_users={}), "replication-accounts", CRITICAL, (), id="nobody could sign in"
-        ),
+        pytest.param(MY, R1, reading(replication_users={}), "replication-accounts", CRITICAL, (), id="no account"),
     ],
 )
 def test_what_is_wrong_is_named_with_what_fixes_it(
