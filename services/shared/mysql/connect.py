@@ -22,6 +22,7 @@ from pymysql.constants import CLIENT, COMMAND
 from services.shared.mysql.client import Client
 from services.shared.mysql.dialect import flavor_of
 from services.shared.mysql.errors import (
+    AccessDenied,
     ConnectionLost,
     InvalidResponse,
     MysqlError,
@@ -106,6 +107,7 @@ class ConnectionSettings:
         read_password: Returns the current password; None: it never changes.
         read_tls: Returns the current TLS context; None: it never changes.
         pins: Checks the keys that unverified servers supply; None: any key is accepted.
+        accepted_passwords: The last two passwords with which a login succeeded on any server, the newer one last.
     """
 
     user: str
@@ -126,6 +128,7 @@ class ConnectionSettings:
     read_password: Callable[[], str] | None = field(default=None, compare=False)
     read_tls: Callable[[], ssl.SSLContext] | None = field(default=None, compare=False)
     pins: KeyPins | None = field(default=None, compare=False)
+    accepted_passwords: list[str] = field(default_factory=list, compare=False, repr=False)
 
     def current_password(self) -> str:
         """Return the password for a new login."""
@@ -193,9 +196,23 @@ class MysqlConnection:
     def open(self) -> None:
         """Connect and log in.
 
+        A stopped or delayed replica has not applied the `ALTER USER` of a rotation, so it gets the previous password
+        too. This begins once any server has accepted the new one: a wrong password file must not go unnoticed.
+
         Raises:
             ServerUnreachable, ServerTimeout, AccessDenied, ConnectionLost, StatementFailed: See their descriptions.
         """
+        password, accepted = self._settings.current_password(), self._settings.accepted_passwords
+        try:
+            self._log_in(password)
+        except AccessDenied:
+            if accepted[1:] != [password]:
+                raise
+            self._log_in(accepted[0])
+        else:
+            accepted[:] = [*(other for other in tuple(accepted) if other != password), password][-2:]
+
+    def _log_in(self, password: str) -> None:
         limit = self._settings.connect_timeout.total_seconds()
         try:
             addresses = ADDRESSES.resolve(self.key, limit, self._settings.max_address_age.total_seconds())
@@ -210,7 +227,7 @@ class MysqlConnection:
         for option in _SOCKET_OPTIONS:
             self._socket.setsockopt(*option)
         try:
-            self._link = self._make_link()
+            self._link = self._make_link(password)
             self._link.connect(self._socket)
             set_up = tuple(filter(None, (_SET_NAMES, session_statement(self.server_version, self._settings))))
             self._link.send_commands(b"".join(map(_command, set_up)))
@@ -228,7 +245,7 @@ class MysqlConnection:
     def _no_mysql(self) -> NotMysql:
         return NotMysql(str(self.key), 0, "the program at this endpoint does not speak the MySQL protocol")
 
-    def _make_link(self) -> Client:
+    def _make_link(self, password: str) -> Client:
         settings = self._settings
         return Client(
             verified_only=settings.verified_only,
@@ -238,7 +255,7 @@ class MysqlConnection:
             host=self.key.host,
             port=self.key.port,
             user=settings.user,
-            password=settings.current_password().encode(),
+            password=password.encode(),
             charset="utf8mb4",
             connect_timeout=settings.connect_timeout.total_seconds(),
             read_timeout=settings.read_timeout.total_seconds(),
