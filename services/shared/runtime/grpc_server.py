@@ -57,6 +57,8 @@ _OPTIONS: Final = (
     # Per connection; further calls wait in the client. Thousands of calls that arrive at once on many connections delay
     # all communication of the process, also with other servers, until a leader loses its lease.
     ("grpc.max_concurrent_streams", 32),
+    # Otherwise calls that have ended count until Python frees them, and a client within the limit gets REFUSED_STREAM.
+    ("grpc.http.overload_protection", 0),
     # Otherwise gRPC takes 4 MiB of each stream before the service reads anything of it.
     ("grpc.http2.bdp_probe", 0),
     *SERVER_PINGS,
