@@ -64,6 +64,24 @@ async def test_certificate_that_mysql_generates_is_verified_with_its_authority(l
 
 
 @pytest.mark.mysql
+async def test_replica_that_missed_a_rotation_gets_the_previous_password(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r")
+    primary, replica = fleet
+    account = fleet.credentials.management
+    password = account.password
+    rotating = replace(settings(account), read_password=lambda: password)
+    MysqlConnection.connect(key(primary), rotating).quit()
+    await replica.execute("STOP REPLICA")
+
+    password = "rotated"
+    with pytest.raises(AccessDenied):
+        MysqlConnection.connect(key(replica), rotating)
+    await primary.execute(f"ALTER USER {account.user} IDENTIFIED BY 'rotated'")
+    for server in (primary, replica, primary, replica):
+        MysqlConnection.connect(key(server), rotating).quit()
+
+
+@pytest.mark.mysql
 async def test_gtid_arithmetic_is_that_of_the_server(lab: Lab) -> None:
     fleet = await lab.deploy("p")
     connection = MysqlConnection.connect(key(fleet["p"]), settings(fleet.credentials.management))

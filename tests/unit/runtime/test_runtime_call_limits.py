@@ -26,9 +26,11 @@ from services.shared.runtime.call_limits import (
 from services.shared.runtime.callers import Caller, set_caller
 from services.shared.runtime.connections import Connections
 from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.identification import Identity
 from services.shared.runtime.logs import JsonFormatter
 from services.shared.runtime.roles import Role
+from services.shared.runtime.settings import ServiceSettings
 
 
 def decode(data: bytes) -> str:
@@ -208,3 +210,16 @@ def test_server_ends_the_connection_of_one_client() -> None:
         assert ann.recv(1) == b"a"
         for each in (eve, ann, *accepted):
             each.close()
+
+
+async def test_calls_beyond_the_streams_of_a_connection_wait_and_are_not_refused() -> None:
+    server = GrpcServer(ServiceSettings(), "example.primacy", {}, ())
+    port = server.listen("127.0.0.1:0")
+    await server.start()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            check: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/grpc.health.v1.Health/Check")
+            for calls in (1, 100, 100, 100):
+                await asyncio.gather(*(check(b"", timeout=60) for _ in range(calls)))
+    finally:
+        await server.grpc.stop(None)
