@@ -27,7 +27,7 @@ class StubsBuildHook(BuildHookInterface):  # type: ignore[misc]  # hatchling shi
 
 
 def generate_stubs(root: Path, target: Path) -> None:
-    """Compile every proto below `root/primacy` into `target`.
+    """Compile every proto below `root/primacy` into `target`: stubs, and a descriptor set with the comments.
 
     Raises:
         RuntimeError: protoc refused a file; its message is on standard error.
@@ -41,6 +41,8 @@ def generate_stubs(root: Path, target: Path) -> None:
         shutil.which(name, path=f"{plugins}") or shutil.which(name)
         for name in ("protoc-gen-mypy", "protoc-gen-mypy_grpc")
     ]
+    descriptors = target / "primacy" / "descriptors.binpb"
+    descriptors.parent.mkdir(exist_ok=True)
     status = protoc.main(
         [
             "protoc",
@@ -52,10 +54,25 @@ def generate_stubs(root: Path, target: Path) -> None:
             f"--grpc_python_out={target}",
             f"--mypy_out={target}",
             f"--mypy_grpc_out={target}",
+            f"--descriptor_set_out={descriptors}",
+            "--include_imports",
+            "--include_source_info",
             *files,
         ]
     )
     if status != 0:
         raise RuntimeError(f"protoc failed with exit code {status}")
+    _drop_uncommented_locations(descriptors)
     for package in {path.parent for path in target.rglob("*_pb2.py")} | {target / "primacy"}:
         (package / "py.typed").touch()
+
+
+def _drop_uncommented_locations(path: Path) -> None:
+    """Reduce the source information of a descriptor set to comments; protoc also writes the position of each token."""
+    from google.protobuf.descriptor_pb2 import FileDescriptorSet, SourceCodeInfo
+
+    descriptors = FileDescriptorSet.FromString(path.read_bytes())
+    for file in descriptors.file:
+        commented = [location for location in file.source_code_info.location if location.leading_comments]
+        file.source_code_info.CopyFrom(SourceCodeInfo(location=commented))
+    path.write_bytes(descriptors.SerializeToString())

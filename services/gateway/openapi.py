@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterator, Mapping
-from importlib import resources
+from collections.abc import Mapping
 from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor
 
 from services.gateway.rpc import Method
-
-_DECLARATION: Final = re.compile(
-    r"(?:optional |repeated )?(?:(?:message|enum|service|rpc|oneof) (\w+)|[\w.<>, ]+ (\w+) = \d+)"
-)
-_COMMENT: Final = "//"
+from services.shared.runtime.contract import contract_comments
 
 _TEXT: Final[dict[str, Any]] = {"type": "string"}
 _WELL_KNOWN: Final[Mapping[str, dict[str, Any]]] = {
@@ -38,10 +32,7 @@ _SCALARS: Final[Mapping[int, dict[str, Any]]] = {
 
 
 def document(methods: Mapping[str, Method]) -> bytes:
-    comments: dict[str, str] = {}
-    for package in sorted({method.path.lstrip("/").split("/")[0].rpartition(".")[0] for method in methods.values()}):
-        comments |= _comments(package)
-    comments |= _comments("primacy.topology.v1")
+    comments = contract_comments()
     schemas: dict[str, Any] = {"Error": _ERROR}
     paths = {}
     for path, method in methods.items():
@@ -150,27 +141,3 @@ def _single(schemas: dict[str, Any], field: Any, comments: Mapping[str, str]) ->
 
 def _values(field: Any) -> list[Any]:
     return list(field.enum_type.values)
-
-
-def _comments(package: str) -> dict[str, str]:
-    """Return the comments of all declarations in the proto files of a package, by full name."""
-    files = [file for file in resources.files(package).iterdir() if file.name.endswith(".proto")]
-    return {name: comment for file in files for name, comment in _declared(package, file.read_text(encoding="utf-8"))}
-
-
-def _declared(package: str, text: str) -> Iterator[tuple[str, str]]:
-    """Yield the full name and the comment of each declaration; the linted files have one declaration per line."""
-    scopes, comment_lines = [package], []
-    for line in map(str.strip, text.splitlines()):
-        if line.startswith(_COMMENT):
-            comment_lines.append(line.removeprefix(_COMMENT).strip())
-            continue
-        declaration = _DECLARATION.match(line) or re.match(r"()(\w+) = \d+", line)
-        name = "" if declaration is None else declaration[1] or declaration[2]
-        if name and comment_lines:
-            yield ".".join((*filter(None, scopes), name)), " ".join(comment_lines)
-        comment_lines = []
-        if line.endswith("{"):
-            scopes.append("" if line.startswith("oneof") else name)
-        elif line.startswith("}"):
-            scopes.pop()

@@ -241,6 +241,11 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         audit=to_consensus(settings.consensus_endpoint, settings),
         replaced=lambda _method, request: replaced_policy(node_state.registry, request),
         discovery_endpoint=settings.discovery_endpoint,
+        relay_to={
+            "discovery": settings.discovery_endpoint,
+            "analysis": settings.analysis_endpoint,
+            "consensus": settings.consensus_endpoint,
+        },
     )
     try:
         port = server.listen(settings.listen)

@@ -213,7 +213,7 @@ class AuditInterceptor(HandlerInterceptor):
     def _end(self, record: pb.AuditRecord, context: Any) -> None:
         caller = current_caller()
         if PRESENTED_CALLER in dict(context.invocation_metadata() or ()):
-            record.address = caller.address  # The client of the gateway.
+            record.address = caller.address  # The client of the gateway or the relay.
         if caller.address != record.address:
             return  # A node forwards the call, so the address is that of the node, not that of the caller.
         record.caller = shown(caller.name, _MAX_NAME)

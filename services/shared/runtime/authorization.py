@@ -109,6 +109,18 @@ class CallerCredentials:
         return json.dumps((who.name, sorted(who.names), who.own, self.address, self.token)).encode()
 
 
+def credentials_of(context: Any) -> CallerCredentials:
+    """Return the credentials of the direct sender of the running call."""
+    metadata = dict(context.invocation_metadata() or ())
+    scheme, _, token = str(metadata.get("authorization", "")).partition(" ")
+    return CallerCredentials(
+        identity_of_caller(),
+        address_of(context.peer()),
+        token.strip() if scheme.lower() == "bearer" else "",
+        metadata.get(FORWARDED_CALLER, b""),
+    )
+
+
 def caller_of(credentials: CallerCredentials, roles: Roles, now: datetime) -> Caller:
     """Return the caller with its role at a given time, or raise `TokenRefused`; pure."""
     name, names = credentials.identity.name, credentials.identity.names
@@ -144,24 +156,29 @@ class AuthorizationInterceptor(HandlerInterceptor):
         return handler._replace(**{name: streaming if handler.response_streaming else single})
 
     def _credentials(self, context: Any) -> CallerCredentials:
-        metadata = dict(context.invocation_metadata() or ())
-        scheme, _, token = str(metadata.get("authorization", "")).partition(" ")
-        credentials = CallerCredentials(
-            identity_of_caller(),
-            address_of(context.peer()),
-            token.strip() if scheme.lower() == "bearer" else "",
-            metadata.get(FORWARDED_CALLER, b""),
-        )
-        presented = metadata.get(PRESENTED_CALLER)
-        return credentials if presented is None else self._presented(credentials, presented)
+        credentials = credentials_of(context)
+        # Each relay appends the credentials of its client, so a value is valid only if the next one names a node.
+        for key, value in reversed(tuple(context.invocation_metadata() or ())):
+            if key == PRESENTED_CALLER:
+                credentials = self._presented(credentials, value)
+        return credentials
 
     def _presented(self, credentials: CallerCredentials, presented: bytes) -> CallerCredentials:
-        """Return the credentials that a gateway forwards; raise `RoleMissing` unless the sender is a node."""
-        sender = caller_of(credentials, self._file.roles(), datetime.now(UTC))
+        """Return the credentials that a gateway or relay forwards; raise `RoleMissing` unless the sender is a node."""
+        sender = self._authenticated(credentials)
         if sender.role is not Role.NODE:
             set_caller(sender)
             raise RoleMissing(sender.name, "a call for another caller", sender.role.word, Role.NODE.word)
         return CallerCredentials.parse(presented)
+
+    def _authenticated(self, credentials: CallerCredentials) -> Caller:
+        """Return the caller, or raise `TokenRefused`; the audit record then names the sender of the token."""
+        roles, now = self._file.roles(), datetime.now(UTC)
+        try:
+            return caller_of(credentials, roles, now)
+        except TokenRefused:
+            set_caller(caller_of(replace(credentials, token=""), roles, now))
+            raise
 
     def _admit(self, method: str, credentials: CallerCredentials) -> None:
         caller = self._caller(method, credentials)
@@ -171,12 +188,7 @@ class AuthorizationInterceptor(HandlerInterceptor):
 
     def _caller(self, method: str, credentials: CallerCredentials) -> Caller:
         """Return the caller if it may call the method for any cluster; `ClusterLimits` checks which ones."""
-        roles, now = self._file.roles(), datetime.now(UTC)
-        try:
-            caller = caller_of(credentials, roles, now)
-        except TokenRefused:
-            set_caller(caller_of(replace(credentials, token=""), roles, now))
-            raise
+        caller = self._authenticated(credentials)
         required = REQUIRED.get(method)
         limited = required is Role.OPERATOR and caller.role is Role.VIEWER and caller.clusters
         if required is None or (caller.role < required and not limited):

@@ -175,8 +175,7 @@ class CallLimits(HandlerInterceptor):
 
         async def single(request: Any, context: Any) -> Any:
             caller = current_caller()
-            if caller.role is Role.VIEWER:
-                await self._wait_for_slot(caller)
+            await self.admit(caller, streaming=False)
             return await behaviour(_decoded(request, decode, caller), context)
 
         async def streaming(request: Any, context: Any) -> AsyncIterator[Any]:
@@ -186,33 +185,35 @@ class CallLimits(HandlerInterceptor):
                 if handler.request_streaming
                 else _decoded(request, decode, caller)
             )
-            if caller.role is Role.VIEWER:
-                self._count(caller, _REQUEST_STREAM if handler.request_streaming else 1)
+            await self.admit(caller, streaming=True, weight=_REQUEST_STREAM if handler.request_streaming else 1)
             async for response in behaviour(asked, context):
                 yield response
 
         wrapped = streaming if handler.response_streaming else single
         return handler._replace(request_deserializer=bytes, **{name: wrapped})
 
-    async def _wait_for_slot(self, caller: Caller) -> None:
-        """Wait until a call of a viewer may run.
+    async def admit(self, caller: Caller, *, streaming: bool, weight: int = 1) -> None:
+        """Count a call of a viewer as `weight` calls, and wait until it may run. Streams and other roles do not wait.
 
         Its turn ends with its task: when the caller has received the response, which is in memory until then.
 
         Raises:
             TooManyCalls: The viewer has too many.
         """
-        self._count(caller, 1)
-        turns = self._turns[caller.name]
-        await turns.acquire()
-        _at_end(turns.release)
+        if caller.role is not Role.VIEWER:
+            return
+        self._count(caller, weight)
+        if not streaming:
+            turns = self._turns[caller.name]
+            await turns.acquire()
+            at_end(turns.release)
 
     def _count(self, caller: Caller, calls: int) -> None:
         """Count a call until its task ends; raise `TooManyCalls` if the viewer has too many."""
         if self._open[caller.name] + calls > MOST_OPEN:
             raise TooManyCalls(caller.name)
         self._open[caller.name] += calls
-        _at_end(lambda: self._end(caller.name, calls))
+        at_end(lambda: self._end(caller.name, calls))
 
     def _end(self, name: str, calls: int) -> None:
         self._open[name] -= calls
@@ -221,7 +222,7 @@ class CallLimits(HandlerInterceptor):
             self._turns.pop(name, None)
 
 
-def _at_end(act: Callable[[], None]) -> None:
+def at_end(act: Callable[[], None]) -> None:
     """Call a function when the running task ends."""
     task = asyncio.current_task()
     assert task is not None, "gRPC runs each call in a task"

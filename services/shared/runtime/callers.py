@@ -13,7 +13,7 @@ from services.shared.runtime.roles import Role
 FORWARDED_CALLER: Final = "primacy-caller-bin"
 """Metadata of a call that a node forwards: the caller that it certified. Only the role `node` may set it."""
 PRESENTED_CALLER: Final = "primacy-presented-bin"
-"""Metadata of a call from the gateway of a node: the credentials of the HTTP request, whose role applies."""
+"""Metadata of a call from the gateway or the relay of a node: the credentials of its client, whose role applies."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,6 @@ from typing import Any, Final, NoReturn
 
 import grpc
 from grpc_health.v1 import health_pb2_grpc
-from grpc_reflection.v1alpha import reflection, reflection_pb2
 from grpc_status import rpc_status
 
 from services.shared.runtime import health_server
@@ -25,11 +24,14 @@ from services.shared.runtime.authorization import (
     RolesFile,
 )
 from services.shared.runtime.call_limits import Arrivals, CallLimits, TooManyCalls
+from services.shared.runtime.contract import public_method_descriptors
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.grpc_client import SERVER_PINGS
 from services.shared.runtime.identification import Identification
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
 from services.shared.runtime.process import await_free
+from services.shared.runtime.reflection import add_reflection
+from services.shared.runtime.relay import Relay, TooManyStreams, WrongPort
 from services.shared.runtime.roles import CLUSTER_NOT_ALLOWED, REQUIRED, ROLE_MISSING, TOKEN_REFUSED, Role, TokenRefused
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import ErrorRule, ErrorTable, to_status
@@ -43,12 +45,13 @@ _LONGEST_REQUEST: Final = 2 << 20
 """The largest request is a command of consensus with 1 MiB of data. Each call takes several times its size in
 memory."""
 STOP_GRACE_S: Final = 5.0
-_REFLECTION_V1: Final = "grpc.reflection.v1.ServerReflection"
 _REFUSALS: Final[ErrorTable] = {
     RoleMissing: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, ROLE_MISSING),
     ClusterNotAllowed: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, CLUSTER_NOT_ALLOWED),
     TokenRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, TOKEN_REFUSED),
     TooManyCalls: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_CALLS"),
+    TooManyStreams: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_STREAMS"),
+    WrongPort: ErrorRule(grpc.StatusCode.UNIMPLEMENTED, "WRONG_PORT"),
 }
 _OPTIONS: Final = (
     ("grpc.so_reuseport", 0),  # A second process on the same port must fail instead of sharing it.
@@ -195,6 +198,7 @@ class GrpcServer:
         audit: Send | None = None,
         replaced: Replaced = lambda _method, _request: None,
         discovery_endpoint: str = "",
+        relay_to: Mapping[str, str] | None = None,
     ) -> None:
         """Create a server; `listen` binds it.
 
@@ -206,6 +210,7 @@ class GrpcServer:
             audit: Sends records of calls to the group; None = they are in the log of this service only.
             replaced: Returns the value that a call replaces, for these records.
             discovery_endpoint: Address of discovery, for operators who are limited to some clusters.
+            relay_to: Addresses of other processes of this node, by name, whose public methods this server relays.
         """
         self._settings = settings
         self._services = tuple(services)
@@ -216,9 +221,12 @@ class GrpcServer:
         roles, errors = RolesFile(settings.roles_file), ErrorInterceptor(domain, {**_REFUSALS, **table})
         arrivals = Arrivals(self._identification, roles)
         self._connections = arrivals.connections
+        public = any(path.split("/")[1] in services for path in public_method_descriptors())
+        self._relay = Relay(service if public else "", relay_to or {}, settings, roles, errors)
         self.grpc: grpc.aio.Server = grpc.aio.server(
             interceptors=(
                 HandlerCache(arrivals, errors),
+                self._relay,
                 AuditInterceptor(settings.node, self._audit, replaced),
                 errors,
                 AuthorizationInterceptor(roles),
@@ -231,7 +239,7 @@ class GrpcServer:
         self.grpc.add_registered_method_handlers = _registering_for_nodes(self.grpc)  # type: ignore[method-assign]
         self._health = health_server.HealthServicer()
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self.grpc)
-        _reflect((*self._services, health_server.SERVICE_NAME, reflection.SERVICE_NAME), self.grpc)
+        add_reflection(self.grpc, (*self._services, *self._relay.services, health_server.SERVICE_NAME))
 
     def listen(self, host_port: str) -> int:
         """Bind a listener and return its port; wait up to two seconds for an address that is in use.
@@ -248,7 +256,7 @@ class GrpcServer:
             port = int(self.grpc.add_secure_port(host_port, server_credentials(self._settings)))
         else:
             port = int(self.grpc.add_insecure_port(host_port))
-        self._connections.port = port
+        self._connections.port = self._relay.port = port
         if not self._settings.tls_enabled and is_loopback(host_port):
             self._identification.on_loopback(host_port.rpartition(":")[0].strip("[]"), port)
         return port
@@ -277,24 +285,14 @@ class GrpcServer:
     async def stop(self) -> None:
         """Refuse new calls, wait up to five seconds for running ones, then stop."""
         self._health.stop()
+        self._relay.end_streams()
         await self.grpc.stop(STOP_GRACE_S)
+        await self._relay.close()
         await self.close_audit()
 
     async def close_audit(self) -> None:
         """Send the records of calls that have ended; those of later calls are only in the log of this service."""
         await self._audit.close()
-
-
-def _reflect(services: Sequence[str], server: grpc.aio.Server) -> None:
-    """Add reflection, also under its current name: `v1` has the messages of `v1alpha`, but the package lacks it."""
-    reflection.enable_server_reflection(services, server)
-    method = grpc.stream_stream_rpc_method_handler(
-        reflection.aio.ReflectionServicer(services).ServerReflectionInfo,
-        request_deserializer=reflection_pb2.ServerReflectionRequest.FromString,
-        response_serializer=reflection_pb2.ServerReflectionResponse.SerializeToString,
-    )
-    handler = grpc.method_handlers_generic_handler(_REFLECTION_V1, {"ServerReflectionInfo": method})
-    server.add_generic_rpc_handlers((handler,))
 
 
 def server_credentials(settings: ServiceSettings) -> grpc.ServerCredentials:

@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 import pytest
 import pytest_asyncio
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2
 
@@ -81,12 +82,18 @@ async def test_check_of_an_unknown_name_says_which_there_are(served: Served) -> 
 
 
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
-async def test_reflection_has_both_its_names(served: Served, version: str) -> None:
+async def test_reflection_lists_services_and_describes_methods_with_comments(served: Served, version: str) -> None:
     call: Any = served.channel.stream_stream(
         f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo",
         request_serializer=reflection_pb2.ServerReflectionRequest.SerializeToString,
         response_deserializer=reflection_pb2.ServerReflectionResponse.FromString,
     )
-    answers = call(iter([reflection_pb2.ServerReflectionRequest(list_services="")]), timeout=10)
-    listed = (await answers.read()).list_services_response.service
-    assert SERVICE in {each.name for each in listed}
+    request, method = reflection_pb2.ServerReflectionRequest, "primacy.discovery.v1.DiscoveryService.GetCluster"
+    requests = [request(list_services=""), *(request(file_containing_symbol=name) for name in (method, f"{method}X"))]
+    listing, known, unknown = [response async for response in call(iter(requests), timeout=30)]
+    assert SERVICE in {service.name for service in listing.list_services_response.service}
+    file, *imports = map(FileDescriptorProto.FromString, known.file_descriptor_response.file_descriptor_proto)
+    assert file.package == "primacy.discovery.v1"
+    assert file.source_code_info.location[0].leading_comments
+    assert set(file.dependency) <= {imported.name for imported in imports}
+    assert unknown.error_response.error_code == grpc.StatusCode.NOT_FOUND.value[0]
