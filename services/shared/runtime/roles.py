@@ -68,7 +68,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.TopologyService": {
         _O: "Relocate RelocateReplicas Repoint MoveUp MoveBelow MakeCoPrimary TakeSiblings Detach Reattach "
         "StartReplication StopReplication RestartReplication ResetReplica SkipTransaction ChangeDelay SetReadOnly "
-        "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery",
+        "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas",
     },
     "primacy.consensus.v1.GroupService": {
         _V: "GetStatus WatchLeader GetGroupSettings",

@@ -143,6 +143,23 @@ async def test_one_replica_is_changed_in_every_way_and_is_as_before(lab: Lab, fl
         assert refused(await node_state.plan(ChangeKind.START_REPLICATION, r2)) is ChangeRefusal.NOT_A_REPLICA
 
 
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_replicas_are_regrouped_and_swapped(lab: Lab, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+    p, r1, r2 = fleet
+    await insert(p, 1)
+    await fleet.caught_up()
+    async with changing(fleet) as node_state:
+        assert done(await node_state.change(ChangeKind.REGROUP_REPLICAS, p))
+        upper, lower = (r1, r2) if await source_of(r1) == p.port else (r2, r1)
+        assert await source_of(lower) == upper.port
+        assert done(await node_state.change(ChangeKind.TAKE_SOURCE, lower))
+        assert (await source_of(lower), await source_of(upper)) == (p.port, lower.port)
+    await insert(p, 2)
+    await eventually(lambda: has(upper, 2), within=30)
+
+
 async def _threads(node_state: ChangeWorld, replica: LabInstance) -> None:
     assert refused(await node_state.plan(ChangeKind.START_REPLICATION, replica)) is ChangeRefusal.NOTHING_TO_DO
     assert done(await node_state.change(ChangeKind.STOP_REPLICATION, replica, nicely=True))

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from services.recovery.core.model.change import (
+    ChangeKind,
     ChangePlan,
     ChangeRefusal,
     ChangeRequest,
@@ -136,21 +137,28 @@ class ChangeContext:
         return replace(self.plan((), left_out), refusal=refusal, refusal_reason=reason)
 
 
-def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], tuple[Instance, ...]]:
-    """Return the servers to read first, and those to read after them: the clusters of the named servers.
+def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], ...]:
+    """Return the clusters of the named servers, in groups that are read one after the other.
 
-    Sources are read last: replicas may lack what a source executes meanwhile; in the other order, replicas would seem
-    to have errant transactions.
+    Their sources are read last, from the bottom up: replicas may lack what a source executes meanwhile; in the other
+    order, replicas would seem to have errant transactions.
     """
     request, snapshot = context.request, context.snapshot
     named = [snapshot.instances[key] for key in (request.instance, request.target) if key is not None]
     above = {source for server in named for source in context.above(server.key)}
     if context.primary is not None and context.primary != request.instance:
         above.add(context.primary)
+    if request.kind in (ChangeKind.RELOCATE_REPLICAS, ChangeKind.REGROUP_REPLICAS):
+        above.add(request.instance)
     first = {
         server.key: server
         for one in named
         for server in (one, *snapshot.members(one.cluster_id), *snapshot.direct_replicas(one.key))
         if server.key not in above
     }
-    return tuple(first.values()), tuple(snapshot.instances[key] for key in above if key in snapshot.instances)
+    depths = {key: len(context.above(key)) for key in above if key in snapshot.instances}
+    levels = (
+        tuple(snapshot.instances[key] for key in depths if depths[key] == depth)
+        for depth in sorted(set(depths.values()), reverse=True)
+    )
+    return tuple(first.values()), *levels

@@ -6,10 +6,12 @@ reattached.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from types import MappingProxyType
 
 from services.recovery.core import sequences
+from services.recovery.core.candidates.ranking import choose_candidate
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, was_running
 from services.recovery.core.change.relocation import (
@@ -19,13 +21,22 @@ from services.recovery.core.change.relocation import (
     check_source,
     move_steps,
 )
+from services.recovery.core.change.replication import acknowledges
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.step import Step
-from services.recovery.core.operations import ChangeSource, WaitForReplication, dialect_of, sql_of
+from services.recovery.core.operations import (
+    ChangeSource,
+    StopReplica,
+    WaitForReplication,
+    WaitForTransactions,
+    dialect_of,
+    sql_of,
+)
 from services.shared.mysql.change_source import LATER
-from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
+from services.shared.topology.server import Flavor
 
 
 def plan_relocate(context: ChangeContext) -> ChangePlan:
@@ -89,6 +100,98 @@ def plan_take_siblings(context: ChangeContext) -> ChangePlan:
     return _all_moved(context, siblings, replica.key, source)
 
 
+def plan_take_source(context: ChangeContext) -> ChangePlan:
+    """Plan to swap a replica with its source: it moves up, then the source moves below it.
+
+    Both moves are in one lane, so a failure of the second undoes the first. That requires GTID: the position at which
+    the replica left is outdated by then.
+    """
+    replica = context.instance
+    channel = context.channel_of(replica)
+    source = context.answering(channel.source)
+    if not source.sources or source.co_primary or source.key == context.primary:
+        raise Refused(
+            ChangeRefusal.NO_SOURCE_ABOVE,
+            f"{source.key} is a primary: use `primacy switchover {source.key} --to {replica.key}`",
+        )
+    if source.read_only is not True:
+        raise Refused(ChangeRefusal.WRITABLE, f"{source.key} is not read-only: {replica.key} would miss its writes")
+    above = context.answering(context.channel_of(source).source)
+    up = move_steps(context, replica, above)
+    sibling = replace(replica, channels=(channel.from_source(above.key),))
+    halfway = replace(context, snapshot=context.snapshot.with_instances((sibling,)))
+    down = move_steps(halfway, source, sibling)
+    _check_acknowledgements(halfway, above, down)
+    steps = (*up, *_rollback_barrier(sibling, source), *down)
+    return replace(context.plan(steps, notes=_notes((replica, source))), target=above.key)
+
+
+def _rollback_barrier(replica: Instance, former_source: Instance) -> tuple[Step, ...]:
+    """Return steps that only wait, and whose undo stops a replica until its former source has caught up with it.
+
+    MariaDB would refuse the returning replica if it were ahead.
+    """
+    if replica.flavor is not Flavor.MARIADB:
+        return ()
+    catch_up, replicates = WaitForTransactions(replica.key), WaitForReplication(replica.sources[0])
+    return (
+        replace(change_step(former_source, f"catch up with {replica.key}", catch_up), undo=(catch_up,)),
+        replace(change_step(replica, "check replication", replicates), undo=(StopReplica(),)),
+    )
+
+
+def plan_regroup(context: ChangeContext) -> ChangePlan:
+    """Plan to move the replicas of a source, which may be dead, below the one that a failover would rank first."""
+    source = context.snapshot.instances[context.request.instance]
+    replicas = [replica for replica in context.replicas_of(source.key) if replica.key not in source.sources]
+    if not replicas:
+        raise Refused(ChangeRefusal.NO_REPLICAS, f"{source.key} has no replicas")
+    if len(replicas) == 1:
+        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replicas[0].key} is the only replica of {source.key}")
+    chosen, lost = _choose_intermediate(context, source, replicas)
+    plan = _all_moved(context, [replica for replica in replicas if replica is not chosen], chosen.key, source.key, lost)
+    _check_acknowledgements(context, source, plan.steps)
+    return plan
+
+
+def _choose_intermediate(
+    context: ChangeContext, source: Instance, replicas: Sequence[Instance]
+) -> tuple[Instance, Mapping[InstanceKey, str]]:
+    """Return the replica that becomes the source of the others, and those that must stay, with the reason."""
+    is_alive = source.reading.last_check_valid
+    choice = choose_candidate(source, replicas, context.policy)
+    objections = []
+    for replica in choice.ordered:
+        if replica.key in choice.refusals:
+            objections.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
+        elif choice.field.holdings[replica.key].errant:
+            objections.append(f"{replica.key}: its errant transactions would spread")
+        elif not (replica.replicating if is_alive else replica.channels[0].sql_state is ThreadState.ON):
+            objections.append(f"{replica.key}: it does not replicate")
+        else:
+            # A replica that is ahead stays below a dead source, where a failover finds its transactions.
+            return replica, {} if is_alive else choice.instead(replica, {}).lost
+    raise Refused(
+        ChangeRefusal.CANNOT_REPLICATE_FROM,
+        f"no replica of {source.key} can be the source of the others: {'; '.join(objections)}",
+    )
+
+
+def _check_acknowledgements(context: ChangeContext, source: Instance, steps: Sequence[Step]) -> None:
+    """Check that commits on a source do not begin to wait when these steps move replicas away from it."""
+    if not (source.writable and source.semi_sync.source_enabled):
+        return
+    before = {replica.key for replica in context.snapshot.direct_replicas(source.key) if acknowledges(replica)}
+    after = before - {step.instance for step in steps if step.source}
+    needed = source.semi_sync.wait_for_replica_count or 1
+    if len(after) < needed <= len(before):
+        raise Refused(
+            ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
+            f"commits on {source.key} wait for {needed} replicas, but only {len(after)} would acknowledge afterwards: "
+            "move single replicas with `primacy relocate`, and keep enough semi-synchronous ones",
+        )
+
+
 def _target(context: ChangeContext) -> InstanceKey:
     target = context.request.target
     assert target is not None, "the API requires a target"
@@ -103,7 +206,11 @@ def _moved(context: ChangeContext, target: InstanceKey) -> ChangePlan:
 
 
 def _all_moved(
-    context: ChangeContext, replicas: Sequence[Instance], target: InstanceKey, source: InstanceKey
+    context: ChangeContext,
+    replicas: Sequence[Instance],
+    target: InstanceKey,
+    source: InstanceKey,
+    excluded: Mapping[InstanceKey, str] = MappingProxyType({}),
 ) -> ChangePlan:
     """Plan one lane for each replica; one that cannot be moved is left out and does not affect the others."""
     below = context.answering(target)
@@ -111,6 +218,9 @@ def _all_moved(
     left_out: list[LeftOut] = []
     moved: list[Instance] = []
     for lane, replica in enumerate(replicas, start=1):
+        if replica.key in excluded:
+            left_out.append(LeftOut(replica.key, ChangeRefusal.CANNOT_REPLICATE_FROM, excluded[replica.key]))
+            continue
         try:
             move = move_steps(_by_channel(context, replica, source), context.answering(replica.key), below)
         except Refused as refused:

@@ -17,6 +17,8 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.MOVE_BELOW: new_source.plan_move_below,
     ChangeKind.MAKE_CO_PRIMARY: new_source.plan_co_primary,
     ChangeKind.TAKE_SIBLINGS: new_source.plan_take_siblings,
+    ChangeKind.TAKE_SOURCE: new_source.plan_take_source,
+    ChangeKind.REGROUP_REPLICAS: new_source.plan_regroup,
     ChangeKind.DETACH: new_source.plan_detach,
     ChangeKind.REATTACH: new_source.plan_reattach,
     ChangeKind.START_REPLICATION: replication.plan_start,

@@ -226,7 +226,7 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
 
 def _source_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
     needed = instance.semi_sync.wait_for_replica_count or 1
-    ackers = [replica for replica in context.snapshot.direct_replicas(instance.key) if _acknowledges(replica)]
+    ackers = [replica for replica in context.snapshot.direct_replicas(instance.key) if acknowledges(replica)]
     if on and len(ackers) < needed:
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
@@ -245,7 +245,7 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
         others = [
             replica
             for replica in context.snapshot.direct_replicas(source.key)
-            if replica.key != instance.key and _acknowledges(replica)
+            if replica.key != instance.key and acknowledges(replica)
         ]
         if len(others) < needed:
             raise Refused(
@@ -258,6 +258,6 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
     return replace(change_step(instance, why, *there), undo=back)
 
 
-def _acknowledges(replica: Instance) -> bool:
+def acknowledges(replica: Instance) -> bool:
     """Return whether a replica is known to acknowledge now; unknown counts as no."""
     return bool(replica.semi_sync.replica_enabled) and replica.reading.last_check_valid and replica.replicating

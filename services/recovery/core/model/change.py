@@ -21,6 +21,8 @@ class ChangeKind(enum.Enum):
     MOVE_BELOW = "move_below"
     MAKE_CO_PRIMARY = "make_co_primary"
     TAKE_SIBLINGS = "take_siblings"
+    TAKE_SOURCE = "take_source"
+    REGROUP_REPLICAS = "regroup_replicas"
     DETACH = "detach"
     REATTACH = "reattach"
     START_REPLICATION = "start_replication"
@@ -92,7 +94,7 @@ class ChangeRequest:
     """A requested change; fields as in the request of its kind in `change.proto`, others are ignored.
 
     Attributes:
-        instance: The instance to change. RELOCATE_REPLICAS: the source whose replicas move.
+        instance: The instance to change. RELOCATE_REPLICAS, REGROUP_REPLICAS: the source whose replicas move.
     """
 
     kind: ChangeKind

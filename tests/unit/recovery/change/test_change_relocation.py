@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.change.change_context import ChangeContext
+from services.recovery.core.change.change_context import ChangeContext, affected
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.step import Step
@@ -18,7 +18,7 @@ from services.recovery.core.operations import (
     WaitForTransactions,
 )
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import GroupMember, GroupMemberRole, GroupState
 from tests.support.recovery.topologies import (
     READ,
@@ -239,6 +239,53 @@ def test_siblings_are_taken_each_in_a_lane_of_its_own() -> None:
     ]
     alone = planned(ALIVE, running("a"), kind=ChangeKind.TAKE_SIBLINGS)
     assert alone.refusal is ChangeRefusal.NO_REPLICAS
+
+
+def moves(plan: ChangePlan) -> list[tuple[str, str]]:
+    return [(host_of(step), step.source.host) for step in plan.steps if step.source]
+
+
+def test_replica_and_its_source_are_swapped_in_one_lane() -> None:
+    lower, kind = running("a", source=key("b")), ChangeKind.TAKE_SOURCE
+    plan = planned(ALIVE, lower, running("b"), running("c", source=key("b")), kind=kind)
+    assert (moves(plan), len(plan.lanes)) == ([("a", "p"), ("b", "a")], 1)
+    assert "primacy switchover" in planned(ALIVE, running("a"), kind=kind).refusal_reason
+    unlogged = replace(lower, log_replica_updates=False)
+    assert planned(ALIVE, unlogged, running("b"), kind=kind).refusal is ChangeRefusal.CANNOT_REPLICATE_FROM
+
+
+def test_swap_keeps_the_last_semi_synchronous_replica() -> None:
+    semi_sync = replace(ALIVE.semi_sync, source_enabled=True, replica_enabled=True)
+    servers = replace(ALIVE, semi_sync=semi_sync, read_only=False), replace(running("b"), semi_sync=semi_sync)
+    lower, kind = running("a", source=key("b")), ChangeKind.TAKE_SOURCE
+    assert planned(*servers, lower, kind=kind).refusal is ChangeRefusal.TOO_FEW_ACKNOWLEDGE
+    assert planned(*servers, replace(lower, semi_sync=semi_sync), kind=kind).refusal is None
+
+
+@pytest.mark.parametrize(("kind", "name"), [(ChangeKind.TAKE_SOURCE, "a"), (ChangeKind.REGROUP_REPLICAS, "b")])
+def test_sources_are_read_after_their_replicas(kind: ChangeKind, name: str) -> None:
+    chain = snapshot(ALIVE, running("a", source=key("b")), running("b"))
+    groups = affected(ChangeContext(chain, ChangeRequest(kind, key(name)), primary=P))
+    assert [[server.key.host for server in group] for group in groups] == [["a"], ["b"], ["p"]]
+
+
+@pytest.mark.parametrize(
+    ("source", "newest", "expected"),
+    [
+        pytest.param(primary(), running("c"), [("a", "c"), ("b", "c")], id="most-advanced"),
+        pytest.param(primary(), running("c", promotion_rule=PromotionRule.MUST_NOT), [("a", "b")], id="ahead-stays"),
+        pytest.param(ALIVE, running("c", io_state=ThreadState.OFF), [("a", "b"), ("c", "b")], id="stopped"),
+        pytest.param(
+            ALIVE,
+            replace(running("c"), executed_gtid_set=f"{gtids(100)},{running('c').server_uuid}:1"),
+            [("a", "b")],
+            id="errant",
+        ),
+    ],
+)
+def test_replicas_are_regrouped(source: Instance, newest: Instance, expected: list[tuple[str, str]]) -> None:
+    plan = planned(source, running("a", 80), running("b", 90), newest, kind=ChangeKind.REGROUP_REPLICAS, of="p")
+    assert moves(plan) == expected
 
 
 def test_moves_by_place_find_their_target() -> None:
