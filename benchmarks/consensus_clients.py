@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from tests.support.consensus_group import LEASE, MemberProcess, register
 
@@ -21,18 +21,18 @@ async def recoveries(leader: MemberProcess, token: int, count: int) -> list[str]
     return [(await register(leader, token)).recovery_id for _ in range(count)]
 
 
-def step(recovery_id: str, token: int, number: int) -> pb.RecordStepRequest:
+def step(recovery_id: str, token: int, number: int) -> journal_pb2.RecordStepRequest:
     """Return a write of one step; written anew it changes one row, so what is measured does not grow."""
     data = number.to_bytes(COMMAND_BYTES, "big")
-    record = pb.StepRecord(number=1, phase=pb.StepRecord.PHASE_INTENT, data=data)
-    return pb.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=record)
+    record = journal_pb2.StepRecord(number=1, phase=journal_pb2.StepRecord.PHASE_INTENT, data=data)
+    return journal_pb2.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=record)
 
 
 async def keep_alive(leader: MemberProcess, session: str, token: int) -> None:
     """Keep the lease's session alive until cancelled."""
     stream = leader.leases.KeepAlive()
     while True:
-        await stream.write(pb.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
+        await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
         await asyncio.sleep(_KEEP_ALIVE_S)
 
 

@@ -32,7 +32,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 
 from benchmarks.report import progress, report, report_value
@@ -114,8 +114,8 @@ class Scene:
     async def primaries(self) -> dict[str, str]:
         """Return the endpoint of each published primary, by cluster."""
         found = await all_pages(
-            lambda request: self.node.registry.ListPrimaries(request, timeout=_CALL_S),
-            consensus_pb2.ListPrimariesRequest(),
+            lambda request: self.node.primary_service.ListPrimaries(request, timeout=_CALL_S),
+            primary_pb2.ListPrimariesRequest(),
         )
         return {each.cluster_id: f"{each.endpoint.host}:{each.endpoint.port}" for each in found.primaries}
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
@@ -45,7 +45,7 @@ class Scene:
     findings_watched: asyncio.Event = field(default_factory=asyncio.Event)
     directory_watched: asyncio.Event = field(default_factory=asyncio.Event)
     resumed: asyncio.Event = field(default_factory=asyncio.Event)
-    published: asyncio.Future[consensus_pb2.Primary] = field(
+    published: asyncio.Future[primary_pb2.Primary] = field(
         default_factory=lambda: asyncio.get_running_loop().create_future()
     )
 
@@ -100,7 +100,7 @@ def _about(finding: analysis_pb2.Finding, instance: str) -> bool:
     return endpoint_text(finding.instance) == instance and finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM
 
 
-async def published(scene: Scene, suite: Suite) -> consensus_pb2.Primary:
+async def published(scene: Scene, suite: Suite) -> primary_pb2.Primary:
     """Wait for the successor's entry in the directory.
 
     Raises:

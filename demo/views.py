@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 
-from services.ctl.client import ANALYSIS, DISCOVERY, REGISTRY, Suite
+from services.ctl.client import ANALYSIS, DISCOVERY, PRIMARIES, Suite
 from services.ctl.commands.status import node_status
 from services.ctl.views.status import NodeStatus
 from services.shared.topology.convert import snapshot_from_proto
@@ -28,14 +28,14 @@ class NodeOpinion:
     """
 
     status: NodeStatus
-    primaries: tuple[consensus_pb2.Primary, ...]
+    primaries: tuple[primary_pb2.Primary, ...]
     snapshot: TopologySnapshot | None
 
 
 async def opinions(suite: Suite) -> list[NodeOpinion]:
     """Ask every node for its place in the group, its directory and its topology."""
     statuses = await asyncio.gather(*(node_status(suite, node) for node in suite.nodes))
-    listing = REGISTRY.call(lambda stub: stub.ListPrimaries, consensus_pb2.ListPrimariesRequest())
+    listing = PRIMARIES.call(lambda stub: stub.ListPrimaries, primary_pb2.ListPrimariesRequest())
     directories = await suite.every(listing)
     asking = DISCOVERY.call(lambda stub: stub.GetTopology, discovery_pb2.GetTopologyRequest())
     topologies = await suite.every(asking)
@@ -54,9 +54,9 @@ def watch_findings(suite: Suite) -> AsyncIterator[analysis_pb2.WatchFindingsResp
     return suite.watch(ANALYSIS.stream(lambda stub: stub.WatchFindings, analysis_pb2.WatchFindingsRequest()))
 
 
-def watch_primaries(suite: Suite) -> AsyncIterator[consensus_pb2.WatchPrimariesResponse]:
+def watch_primaries(suite: Suite) -> AsyncIterator[primary_pb2.WatchPrimariesResponse]:
     """Yield what the directory says: all entries, then changes and progress."""
-    return suite.watch(REGISTRY.stream(lambda stub: stub.WatchPrimaries, consensus_pb2.WatchPrimariesRequest()))
+    return suite.watch(PRIMARIES.stream(lambda stub: stub.WatchPrimaries, primary_pb2.WatchPrimariesRequest()))
 
 
 def is_dead_primary(finding: analysis_pb2.Finding) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from playwright.async_api import expect
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -20,14 +20,14 @@ _SETTLED_MS: Final = 800
 """The cards move to their places for half a second."""
 
 
-def _running(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> consensus_pb2.RecoveryRecord:
+def _running(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> journal_pb2.RecoveryRecord:
     recovery = recovery_pb2.Recovery(
         kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
         cluster_alias="shop",
         successor=chosen.endpoint,
         started_by="automatic",
     )
-    record = consensus_pb2.RecoveryRecord(
+    record = journal_pb2.RecoveryRecord(
         recovery_id="1",
         cluster_id=failed.cluster_id,
         failed_instance=f"{failed.endpoint.host}:{failed.endpoint.port}",
@@ -57,7 +57,7 @@ async def draw() -> None:
             replica.channels[0].io_error = "reconnecting to its source"
         node.change(*shop)
         node.find(failed, "shop-1:3306 does not respond, and none of its 3 replicas receives from it any more.")
-        node.send("WatchRecords", consensus_pb2.WatchRecordsResponse(changed=[_running(failed, chosen)]))
+        node.send("WatchRecords", journal_pb2.WatchRecordsResponse(changed=[_running(failed, chosen)]))
         await expect(page.locator(".card.critical")).to_have_count(1)
         await page.wait_for_timeout(_SETTLED_MS)
         await page.screenshot(path=_PICTURE)

@@ -9,13 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 
 import grpc
-from primacy.analysis.v1 import analysis_pb2_grpc
+from primacy.analysis.v1 import analysis_pb2_grpc, verdict_pb2_grpc
 
 from services.analysis.app import AnalysisApp
 from services.analysis.clients import DiscoveryClient, JournalClient, PeerClient
 from services.analysis.core.changelog import Past, Unwritten
 from services.analysis.metrics import make_gauges
-from services.analysis.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, AnalysisServicer
+from services.analysis.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, AnalysisServicer, VerdictServicer
 from services.analysis.settings import AnalysisSettings
 from services.analysis.store import ChangelogStore
 from services.shared.registry.client import RegistryClient
@@ -86,7 +86,8 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
             write=write,
             past=past,
         )
-        analysis_pb2_grpc.add_AnalysisServiceServicer_to_server(AnalysisServicer(app, settings.node), server.grpc)
+        analysis_pb2_grpc.add_AnalysisServiceServicer_to_server(AnalysisServicer(app), server.grpc)
+        verdict_pb2_grpc.add_VerdictServiceServicer_to_server(VerdictServicer(app, settings.node), server.grpc)
         make_gauges(telemetry.meter, app)
         await server.start()
         log.info("analysis.serving", extra={"port": port, "discovery": settings.discovery_endpoint})

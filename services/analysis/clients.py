@@ -12,8 +12,8 @@ from typing import Final
 
 import grpc
 from google.protobuf.message import DecodeError
-from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
-from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
+from primacy.analysis.v1 import verdict_pb2, verdict_pb2_grpc
+from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
 
@@ -98,18 +98,18 @@ class JournalClient:
     """Watches the journal of one consensus member for recoveries that have ended."""
 
     def __init__(self, channel: grpc.aio.Channel, endpoint: str, longest_silence: timedelta) -> None:
-        self._stub = consensus_pb2_grpc.JournalServiceStub(channel)
+        self._stub = journal_pb2_grpc.JournalServiceStub(channel)
         self._name = f"the journal at {endpoint}"
         self._silence = longest_silence
 
     async def watch(self) -> AsyncGenerator[Sequence[EndedRecovery], None]:
-        call = self._stub.WatchRecords(consensus_pb2.WatchRecordsRequest(only_closed=True))
+        call = self._stub.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True))
         async with aclosing(follow(call, self._name, self._silence)) as messages:
             async for message in messages:
                 yield tuple(ended_in(message.changed))
 
 
-def ended_in(records: Iterable[consensus_pb2.RecoveryRecord]) -> Iterator[EndedRecovery]:
+def ended_in(records: Iterable[journal_pb2.RecoveryRecord]) -> Iterator[EndedRecovery]:
     """Yield the data of ended recoveries; skip records that this version cannot decode."""
     for record in records:
         try:
@@ -132,7 +132,7 @@ def ended_in(records: Iterable[consensus_pb2.RecoveryRecord]) -> Iterator[EndedR
         )
 
 
-def _has_exported(record: consensus_pb2.RecoveryRecord) -> bool:
+def _has_exported(record: journal_pb2.RecoveryRecord) -> bool:
     steps = (recovery_pb2.Step.FromString(step.data) for step in record.steps)
     return any(step.kind == recovery_pb2.STEP_KIND_EXPORT and step.state == step.STATE_DONE for step in steps)
 
@@ -162,13 +162,13 @@ class PeerClient:
         Args:
             longest_silence: A stream without a message for this long is dead; the server sends one per second.
         """
-        self._stub = analysis_pb2_grpc.AnalysisServiceStub(channel)
+        self._stub = verdict_pb2_grpc.VerdictServiceStub(channel)
         self.endpoint = endpoint
         self._node = node
         self._silence = longest_silence
 
     async def watch(self) -> AsyncGenerator[PeerMessage, None]:
-        call = self._stub.WatchVerdicts(analysis_pb2.WatchVerdictsRequest(node=self._node))
+        call = self._stub.WatchVerdicts(verdict_pb2.WatchVerdictsRequest(node=self._node))
         async with aclosing(follow(call, f"analysis at {self.endpoint}", self._silence)) as messages:
             async for message in messages:
                 yield peer_message_from_proto(message)

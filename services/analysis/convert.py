@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from primacy.analysis.v1 import analysis_pb2 as pb
+from primacy.analysis.v1 import verdict_pb2
 from primacy.discovery.v1 import discovery_pb2
 
 from services.analysis.core.analyst import TopologyEvent
@@ -206,10 +207,10 @@ def _observer_to_proto(observer: Observer) -> pb.ObserverVerdict:
 
 def verdicts_to_proto(
     node: str, changes: VerdictChanges | None, staleness: timedelta | None
-) -> pb.WatchVerdictsResponse:
+) -> verdict_pb2.WatchVerdictsResponse:
     """Return verdicts as a message; None becomes a keep-alive message."""
     delta = changes or VerdictChanges()
-    return pb.WatchVerdictsResponse(
+    return verdict_pb2.WatchVerdictsResponse(
         node=node,
         changed=[_verdict_to_proto(verdict) for verdict in delta.changed],
         ended=[endpoint_of(key) for key in delta.ended],
@@ -217,7 +218,7 @@ def verdicts_to_proto(
     )
 
 
-def peer_message_from_proto(message: pb.WatchVerdictsResponse) -> PeerMessage:
+def peer_message_from_proto(message: verdict_pb2.WatchVerdictsResponse) -> PeerMessage:
     """Return the verdicts in a message from another node; unknown kinds are left out."""
     known = [(verdict, _kind_from_proto(verdict.kind)) for verdict in message.changed]
     verdicts = (

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.analysis.v1 import analysis_pb2_grpc
+from primacy.analysis.v1 import analysis_pb2_grpc, verdict_pb2, verdict_pb2_grpc
 
 from services.analysis import convert
 from services.analysis.app import AnalysisApp
@@ -22,9 +22,8 @@ ERRORS: Final[ErrorTable] = {}
 class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
     """`primacy.analysis.v1.AnalysisService`."""
 
-    def __init__(self, app: AnalysisApp, node: str = "") -> None:
+    def __init__(self, app: AnalysisApp) -> None:
         self._app = app
-        self._node = node
 
     async def ListFindings(self, request: pb.ListFindingsRequest, context: Any) -> pb.ListFindingsResponse:
         least = convert.severity_from_proto(request.min_severity)
@@ -39,13 +38,6 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
         async with aclosing(self._app.watch_findings()) as stream:
             async for changes in stream:
                 yield convert.changes_to_proto(changes, self._app.revision, self._app.staleness(), self._app.now())
-
-    async def WatchVerdicts(
-        self, request: pb.WatchVerdictsRequest, context: Any
-    ) -> AsyncIterator[pb.WatchVerdictsResponse]:
-        async with aclosing(self._app.watch_verdicts()) as stream:
-            async for changes in stream:
-                yield convert.verdicts_to_proto(self._node, changes, self._app.staleness())
 
     async def ListChanges(self, request: pb.ListChangesRequest, context: Any) -> pb.ListChangesResponse:
         subject = convert.subject_from_proto(request)
@@ -63,3 +55,18 @@ class AnalysisServicer(analysis_pb2_grpc.AnalysisServiceServicer):
 
     async def Preflight(self, request: pb.PreflightRequest, context: Any) -> pb.PreflightResponse:
         return await self._app.preflight(request.cluster)
+
+
+class VerdictServicer(verdict_pb2_grpc.VerdictServiceServicer):
+    """`primacy.analysis.v1.VerdictService`."""
+
+    def __init__(self, app: AnalysisApp, node: str) -> None:
+        self._app = app
+        self._node = node
+
+    async def WatchVerdicts(
+        self, request: verdict_pb2.WatchVerdictsRequest, context: Any
+    ) -> AsyncIterator[verdict_pb2.WatchVerdictsResponse]:
+        async with aclosing(self._app.watch_verdicts()) as stream:
+            async for changes in stream:
+                yield convert.verdicts_to_proto(self._node, changes, self._app.staleness())

@@ -9,15 +9,24 @@ from typing import Final
 
 import grpc
 from google.protobuf.message import Message
-from primacy.consensus.v1 import audit_pb2_grpc
+from primacy.consensus.v1 import (
+    audit_pb2_grpc,
+    journal_pb2_grpc,
+    lease_pb2_grpc,
+    primary_pb2_grpc,
+    registry_pb2_grpc,
+    state_pb2_grpc,
+)
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
-from primacy.consensus.v1.audit_pb2 import AddAuditRecordsRequest
+from primacy.consensus.v1.state_pb2 import AddAuditRecordsRequest
 
 from services.consensus.api import convert_group
 from services.consensus.api.group_server import GroupServicer
 from services.consensus.api.journal_server import AuditServicer, JournalServicer
 from services.consensus.api.lease_server import LeaseServicer
+from services.consensus.api.primary_server import PrimaryServicer
 from services.consensus.api.registry_server import KnownServers, RegistryServicer, replaced_item
+from services.consensus.api.state_server import StateServicer
 from services.consensus.app import ConsensusApp
 from services.consensus.core import errors
 from services.consensus.group_changes import GroupAdministration, GroupChanges
@@ -47,7 +56,15 @@ DOMAIN: Final = "consensus.primacy"
 """`ErrorInfo.domain` of this service's errors."""
 SERVICES: Final = tuple(
     f"primacy.consensus.v1.{name}"
-    for name in ("GroupService", "LeaseService", "RegistryService", "JournalService", "AuditService")
+    for name in (
+        "PrimaryService",
+        "GroupService",
+        "RegistryService",
+        "AuditService",
+        "LeaseService",
+        "JournalService",
+        "StateService",
+    )
 )
 FORWARDED_SERVICES: Final = frozenset(SERVICES) - {"primacy.consensus.v1.LeaseService"}
 """Services whose calls a follower may forward to the leader (P4). Leases are granted only on the leader's node (F1)."""
@@ -89,7 +106,7 @@ ERRORS: Final[ErrorTable] = {
 }
 
 
-_ADD_RECORDS: Final = "/primacy.consensus.v1.AuditService/AddAuditRecords"
+_ADD_RECORDS: Final = "/primacy.consensus.v1.StateService/AddAuditRecords"
 LEADER_HEALTH: Final = "primacy.leader"
 """Health service name that reports SERVING on the member that leads with a valid lease and is ready."""
 _LOOK_S: Final = 0.25
@@ -136,11 +153,13 @@ class ApiServer:
         for server in (self._server.grpc, methods.as_server):
             pb_grpc.add_GroupServiceServicer_to_server(group, server)
             registry = RegistryServicer(app, servers)  # type: ignore[abstract]  # It adds most methods when it begins.
-            pb_grpc.add_RegistryServiceServicer_to_server(registry, server)
-            pb_grpc.add_JournalServiceServicer_to_server(JournalServicer(app), server)
+            registry_pb2_grpc.add_RegistryServiceServicer_to_server(registry, server)
+            primary_pb2_grpc.add_PrimaryServiceServicer_to_server(PrimaryServicer(app), server)
+            state_pb2_grpc.add_StateServiceServicer_to_server(StateServicer(app, registry, self._audit), server)
+            journal_pb2_grpc.add_JournalServiceServicer_to_server(JournalServicer(app), server)
             audit_pb2_grpc.add_AuditServiceServicer_to_server(self._audit, server)
         leases = LeaseServicer(holders, readiness, boot_id())
-        pb_grpc.add_LeaseServiceServicer_to_server(leases, self._server.grpc)
+        lease_pb2_grpc.add_LeaseServiceServicer_to_server(leases, self._server.grpc)
 
     def listen(self) -> int:
         """Bind the listener and return its port; errors as in `GrpcServer.listen`."""
@@ -175,7 +194,7 @@ class ApiServer:
 
     async def _replicate(self, request: AddAuditRecordsRequest) -> None:
         try:
-            await self._audit.AddAuditRecords(request, None)
+            await self._audit.add(request.records)
         except NotLeader:
             await self._forwarder.call(_ADD_RECORDS, request.SerializeToString(), self._app.commit_s)
 

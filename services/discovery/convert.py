@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
@@ -54,7 +54,7 @@ def progress_to_response(revision: int, staleness: timedelta) -> pb.WatchTopolog
     return pb.WatchTopologyResponse(revision=revision, progress=pb.Progress(staleness=span))
 
 
-def directory_entry_from_proto(message: consensus_pb2.Primary) -> DirectoryEntry:
+def directory_entry_from_proto(message: primary_pb2.Primary) -> DirectoryEntry:
     """Return an entry of the primary directory."""
     return DirectoryEntry(
         cluster_id=message.cluster_id,

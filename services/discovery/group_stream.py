@@ -8,8 +8,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from datetime import timedelta
 from typing import Any, Final, NoReturn
 
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc
+from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
@@ -35,25 +34,25 @@ async def follow_consensus(
         directory_read: Set when the app has received the directory.
     """
 
-    def take_primaries(message: pb.WatchPrimariesResponse, first: bool) -> None:
+    def take_primaries(message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
         if message.changed:
             app.set_directory([directory_entry_from_proto(primary) for primary in message.changed])
         directory_read.set()
 
-    def take_records(message: pb.WatchRecordsResponse, first: bool) -> None:
+    def take_records(message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
         if message.changed and not first:  # The first message contains all stored records, which are not new.
             app.note_changed(changed_in(message.changed))
 
     async with open_channel(endpoint, settings) as channel, asyncio.TaskGroup() as tasks:
-        directory = consensus_pb2_grpc.RegistryServiceStub(channel)
-        journal = consensus_pb2_grpc.JournalServiceStub(channel)
+        directory = primary_pb2_grpc.PrimaryServiceStub(channel)
+        journal = journal_pb2_grpc.JournalServiceStub(channel)
         registry = RegistryClient(channel, endpoint, _SILENCE)
 
         def primaries() -> AsyncGenerator[Any, None]:
-            return follow(directory.WatchPrimaries(pb.WatchPrimariesRequest()), endpoint, _SILENCE)
+            return follow(directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest()), endpoint, _SILENCE)
 
         def records() -> AsyncGenerator[Any, None]:
-            return follow(journal.WatchRecords(pb.WatchRecordsRequest(only_closed=True)), endpoint, _SILENCE)
+            return follow(journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True)), endpoint, _SILENCE)
 
         tasks.create_task(_keep("registry", endpoint, registry.watch, lambda changed, _: app.apply_registry(changed)))
         tasks.create_task(_keep("directory", endpoint, primaries, take_primaries))
@@ -81,7 +80,7 @@ async def _keep(
     await resubscribe(watch, received, lose)
 
 
-def changed_in(records: Iterable[pb.RecoveryRecord]) -> frozenset[InstanceKey]:
+def changed_in(records: Iterable[journal_pb2.RecoveryRecord]) -> frozenset[InstanceKey]:
     """Return the servers on which these recoveries executed steps."""
     named = {step.instance for record in records for step in record.steps if step.instance}
     return frozenset(InstanceKey.parse(name) for name in named)

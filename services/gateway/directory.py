@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc
+from primacy.consensus.v1 import consensus_pb2_grpc, journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -64,12 +64,12 @@ class DirectoryFollower:
     """Follows the directory of primaries, running failovers, and the leadership."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
-        self._registry = consensus_pb2_grpc.RegistryServiceStub(channel)
+        self._directory = primary_pb2_grpc.PrimaryServiceStub(channel)
         self._group = consensus_pb2_grpc.GroupServiceStub(channel)
-        self._journal = consensus_pb2_grpc.JournalServiceStub(channel)
+        self._journal = journal_pb2_grpc.JournalServiceStub(channel)
         self._replaced: dict[str, tuple[str, int]] = {}
         """Endpoint of the old primary and epoch of the new one (0 = not published yet), by the id of the failover."""
-        self._by_id: dict[str, pb.Primary] = {}
+        self._by_id: dict[str, primary_pb2.Primary] = {}
         self._by_name: dict[str, PublishedPrimary] = {}
         self._holders: dict[str, str] = {}
         """The cluster that each alias belongs to."""
@@ -136,7 +136,7 @@ class DirectoryFollower:
 
     async def _follow_primaries(self) -> None:
         first = True
-        call = self._registry.WatchPrimaries(pb.WatchPrimariesRequest())
+        call = self._directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         async for message in follow(call, "consensus", _SILENCE):
             self._heard_at, self._staleness_s = time.monotonic(), message.staleness.ToTimedelta().total_seconds()
             if self._staleness_s <= _STALE_S:
@@ -178,7 +178,9 @@ class DirectoryFollower:
 
     async def _follow_failovers(self) -> None:
         known: dict[str, tuple[str, int]] = {}
-        async for message in follow(self._journal.WatchRecords(pb.WatchRecordsRequest()), "consensus", _SILENCE):
+        async for message in follow(
+            self._journal.WatchRecords(journal_pb2.WatchRecordsRequest()), "consensus", _SILENCE
+        ):
             for record in message.changed:
                 known.pop(record.recovery_id, None)
                 recovery = recovery_pb2.Recovery.FromString(record.data) if record.open else None

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 from primacy.recovery.v1 import (
     export_pb2_grpc,
     health_pb2_grpc,
+    node_report_pb2_grpc,
     notification_pb2_grpc,
     recovery_pb2_grpc,
     topology_pb2_grpc,
@@ -65,7 +66,6 @@ from services.recovery.integrations.publish.stores import (
     wanted_of,
 )
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.messages.convert_requests import replaced_policy
 from services.recovery.node.audit import AuditFile, StopNotes, log_stop
 from services.recovery.node.node import RecoveryNode
 from services.recovery.node.policy import Policies
@@ -80,6 +80,7 @@ from services.recovery.server import (
     SERVICE_NAME,
     TOPOLOGY_SERVICE_NAME,
     HealthServicer,
+    NodeReportServicer,
     NotificationServicer,
     RecoveryServicer,
     carrying,
@@ -239,7 +240,6 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         services,
         interceptors=[*telemetry.interceptors, forwarding],
         audit=to_consensus(settings.consensus_endpoint, settings),
-        replaced=lambda _method, request: replaced_policy(node_state.registry, request),
         discovery_endpoint=settings.discovery_endpoint,
         relay_to={
             "discovery": settings.discovery_endpoint,
@@ -352,8 +352,9 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             settings, node, feeds, logins, lambda: [*filter(None, proxies.errors.values()), *stores.errors]
         )
         health = HealthMonitor(app, group.view)
-        verdicts = HealthServicer(health, node_state.cluster_of, group.report)
+        verdicts = HealthServicer(health, node_state.cluster_of)
         health_pb2_grpc.add_HealthServiceServicer_to_server(verdicts, server.grpc)
+        node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(NodeReportServicer(group.report), server.grpc)
         add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
         testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
         notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server.grpc)

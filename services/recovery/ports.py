@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol
 
-from primacy.consensus.v1 import registry_pb2
-
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
@@ -115,15 +113,6 @@ class Consensus(Protocol):
 
         Raises:
             InvalidField, DependencyUnavailable, RecoveryUnknown: As for every decision of an operator.
-        """
-
-    async def set_policy(
-        self, request_id: str, policy: registry_pb2.Policy, expire_after: timedelta | None
-    ) -> registry_pb2.Policy:
-        """Set the policy of a scope; return it as stored.
-
-        Raises:
-            PolicyContradiction, RequestIdReused: Besides the errors of `acknowledge`.
         """
 
 

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 from primacy.consensus.v1.registry_pb2 import Policy
-from primacy.recovery.v1 import health_pb2, health_pb2_grpc
+from primacy.recovery.v1 import health_pb2, health_pb2_grpc, node_report_pb2, node_report_pb2_grpc
 from primacy.recovery.v1 import notification_pb2 as notification_pb
 from primacy.recovery.v1 import notification_pb2_grpc as notification_pb_grpc
 from primacy.recovery.v1 import policy_pb2 as policy_pb
@@ -31,7 +31,7 @@ from services.recovery.health import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.recovery.use_cases.requests import Requests
-from services.shared.registry.policy import policy_to_proto, values_of
+from services.shared.registry.policy import values_of
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -43,7 +43,7 @@ from services.shared.runtime.errors import (
     NotLeader,
 )
 from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
-from services.shared.runtime.mapping import duration_from_proto, time_to_proto
+from services.shared.runtime.mapping import time_to_proto
 from services.shared.runtime.paging import MAX_PAGE_SIZE, Place, page_of
 from services.shared.runtime.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.trace_context import trace_metadata
@@ -79,8 +79,6 @@ ERRORS: Final[ErrorTable] = {
     errors.RecoveryOpen: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERY_OPEN"),
     errors.AntiFlapping: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ANTI_FLAPPING"),
     errors.RecoveryForbidden: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERY_FORBIDDEN"),
-    errors.PolicyContradiction: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "CONTRADICTION"),
-    errors.RequestIdReused: ErrorRule(grpc.StatusCode.ALREADY_EXISTS, "REQUEST_ID_REUSED"),
     errors.ObserveOnly: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "POLICY"),
 }
 
@@ -107,12 +105,9 @@ class NotificationServicer(notification_pb_grpc.NotificationServiceServicer):
 class HealthServicer(health_pb2_grpc.HealthServiceServicer):
     """Serves the verdict of this node; no call is forwarded to the leader."""
 
-    def __init__(
-        self, monitor: HealthMonitor, cluster_of: Callable[[str], str], report: Callable[[], health_pb2.NodeReport]
-    ) -> None:
+    def __init__(self, monitor: HealthMonitor, cluster_of: Callable[[str], str]) -> None:
         self._monitor = monitor
         self._cluster_of = cluster_of
-        self._report = report
 
     async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
         await self._monitor.refresh()
@@ -136,10 +131,17 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
             async for change in changes:
                 yield change
 
+
+class NodeReportServicer(node_report_pb2_grpc.NodeReportServiceServicer):
+    """Serves the evidence of this node to the other nodes."""
+
+    def __init__(self, report: Callable[[], node_report_pb2.NodeReport]) -> None:
+        self._report = report
+
     async def GetNodeReport(
-        self, request: health_pb2.GetNodeReportRequest, context: Any
-    ) -> health_pb2.GetNodeReportResponse:
-        return health_pb2.GetNodeReportResponse(report=self._report())
+        self, request: node_report_pb2.GetNodeReportRequest, context: Any
+    ) -> node_report_pb2.GetNodeReportResponse:
+        return node_report_pb2.GetNodeReportResponse(report=self._report())
 
 
 class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
@@ -285,13 +287,6 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         by, which = convert_requests.which_from_request(request)
         count = await self._app.decisions.acknowledge(by.owner, by.reason, which)
         return policy_pb.AcknowledgeResponse(count=count)
-
-    async def SetPolicy(self, request: policy_pb.SetPolicyRequest, context: Any) -> policy_pb.SetPolicyResponse:
-        request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
-        wanted = convert_requests.policy_from_request(request)
-        expire_after = duration_from_proto(request.expire_after) if request.HasField("expire_after") else None
-        kept, effective = await self._app.decisions.set_policy(request_id, wanted, expire_after)
-        return policy_pb.SetPolicyResponse(policy=kept, effective=policy_to_proto(effective))
 
     async def GetPolicy(self, request: policy_pb.GetPolicyRequest, context: Any) -> policy_pb.GetPolicyResponse:
         instance = key_from_request(request.instance, "instance") if request.HasField("instance") else None

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.status import parse_error
@@ -84,7 +84,7 @@ class Holder:
     async def _acquire(self) -> bool:
         number = self._history.invoke(self._member.member_id, LEASE_KEY, Acquire(self._session))
         try:
-            request = pb.AcquireRequest(name=LEASE, session_id=self._session)
+            request = lease_pb2.AcquireRequest(name=LEASE, session_id=self._session)
             response = await self._member.leases.Acquire(request, timeout=2)
         except grpc.aio.AioRpcError as error:
             told = parse_error(error)
@@ -101,7 +101,7 @@ class Holder:
 
     async def _keep(self) -> None:
         stream: Any = self._member.leases.KeepAlive()
-        message = pb.KeepAliveRequest(name=LEASE, session_id=self._session, fencing_token=self.token)
+        message = lease_pb2.KeepAliveRequest(name=LEASE, session_id=self._session, fencing_token=self.token)
         reader = asyncio.create_task(self._listen(stream))
         try:
             await stream.write(message)
@@ -117,9 +117,9 @@ class Holder:
 
     async def _listen(self, stream: Any) -> None:
         async for push in stream:
-            if push.state == pb.KeepAliveResponse.STATE_LOST:
+            if push.state == lease_pb2.KeepAliveResponse.STATE_LOST:
                 return
-            if push.state == pb.KeepAliveResponse.STATE_DRAINING:
+            if push.state == lease_pb2.KeepAliveResponse.STATE_DRAINING:
                 self._draining.set()
             if push.validity.valid_until_boottime_ns:
                 self._valid_until_ns = push.validity.valid_until_boottime_ns
@@ -136,22 +136,24 @@ class Holder:
         for number in range(1, _STEP_COUNT + 1):
             if self._draining.is_set():
                 return
-            await self._record(recovery_id, token, number, pb.StepRecord.PHASE_INTENT)
+            await self._record(recovery_id, token, number, journal_pb2.StepRecord.PHASE_INTENT)
             self._executor.state(token, self._valid_until_ns)  # Only with an intent that is answered (F6).
-            await self._record(recovery_id, token, number, pb.StepRecord.PHASE_DONE)
+            await self._record(recovery_id, token, number, journal_pb2.StepRecord.PHASE_DONE)
             await asyncio.sleep(_STATEMENT_S)
-        close = pb.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
+        close = journal_pb2.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
         await self._member.journal.CloseRecovery(close, timeout=_CALL_S, metadata=(NOT_FORWARDED,))
 
-    async def _record(self, recovery_id: str, token: int, number: int, phase: pb.StepRecord.Phase.ValueType) -> None:
-        step = pb.StepRecord(number=number, phase=phase, data=b"step")
-        request = pb.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=step)
+    async def _record(
+        self, recovery_id: str, token: int, number: int, phase: journal_pb2.StepRecord.Phase.ValueType
+    ) -> None:
+        step = journal_pb2.StepRecord(number=number, phase=phase, data=b"step")
+        request = journal_pb2.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=step)
         await self._member.journal.RecordStep(request, timeout=_CALL_S, metadata=(NOT_FORWARDED,))
 
     async def _release(self) -> None:
         number = self._history.invoke(self._member.member_id, LEASE_KEY, Release(self._session, self.token))
         try:
-            request = pb.ReleaseRequest(name=LEASE, session_id=self._session, fencing_token=self.token)
+            request = lease_pb2.ReleaseRequest(name=LEASE, session_id=self._session, fencing_token=self.token)
             await self._member.leases.Release(request, timeout=2)
         except grpc.aio.AioRpcError as error:
             if changed_nothing(error):
@@ -181,7 +183,7 @@ class Asker:
     async def _ask(self, member: MemberProcess, token: int) -> None:
         number = self._history.invoke(0, LEASE_KEY, Check(token))
         try:
-            await member.leases.Check(pb.CheckRequest(name=LEASE, fencing_token=token), timeout=1)
+            await member.leases.Check(lease_pb2.CheckRequest(name=LEASE, fencing_token=token), timeout=1)
         except grpc.aio.AioRpcError as error:
             if parse_error(error).reason == "STALE_FENCING_TOKEN":
                 self._history.answered(number, False)

@@ -9,7 +9,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, primary_pb2, state_pb2
 from primacy.topology.v1 import topology_pb2
 
 from tests.chaos.group_client import GroupClient, NotDone, OutcomeOpen, Refused
@@ -87,7 +87,7 @@ class Load:
 
     async def _write(self, client: int, asking: GroupClient, key: str) -> None:
         self._value += 1
-        request = pb.PublishPrimaryRequest(
+        request = state_pb2.PublishPrimaryRequest(
             request_id=new_id(),
             cluster_id=key,
             alias=key,
@@ -96,9 +96,9 @@ class Load:
             recovery_id=new_id(),
         )
 
-        async def publish(member: MemberProcess, within_s: float) -> pb.PublishPrimaryResponse:
+        async def publish(member: MemberProcess, within_s: float) -> state_pb2.PublishPrimaryResponse:
             request.fencing_token = self._token
-            return await member.registry.PublishPrimary(request, timeout=within_s)
+            return await member.state.PublishPrimary(request, timeout=within_s)
 
         number = self._history.invoke(client, key, Write(request.endpoint.host))
         try:
@@ -123,10 +123,10 @@ class Load:
 
     async def read(self, client: int, asking: GroupClient, key: str) -> None:
         """Read one key, as new as it gets."""
-        request = pb.GetPrimaryRequest(cluster=key, consistency=pb.CONSISTENCY_LINEARIZABLE)
+        request = primary_pb2.GetPrimaryRequest(cluster=key)
 
-        async def get(member: MemberProcess, within_s: float) -> pb.GetPrimaryResponse:
-            return await member.registry.GetPrimary(request, timeout=within_s)
+        async def get(member: MemberProcess, within_s: float) -> primary_pb2.GetPrimaryResponse:
+            return await member.primary_service.GetPrimary(request, timeout=within_s)
 
         number = self._history.invoke(client, key, Read())
         try:
@@ -153,7 +153,7 @@ class Load:
 
     async def _recover(self, asking: GroupClient) -> None:
         recovery_id, token = new_id(), self._token
-        register = pb.RegisterRecoveryRequest(
+        register = journal_pb2.RegisterRecoveryRequest(
             recovery_id=recovery_id,
             fencing_token=token,
             cluster_id=new_id(),
@@ -164,17 +164,17 @@ class Load:
             lambda member, within_s: member.journal.RegisterRecovery(register, timeout=within_s), final=_OVERTAKEN
         )
         for number in range(1, _STEP_COUNT + 1):
-            for phase in (pb.StepRecord.PHASE_INTENT, pb.StepRecord.PHASE_DONE):
+            for phase in (journal_pb2.StepRecord.PHASE_INTENT, journal_pb2.StepRecord.PHASE_DONE):
                 data = f"{recovery_id} {number}".encode()
-                step = pb.StepRecord(number=number, phase=phase, fencing_token=token, data=data)
-                record = pb.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=step)
+                step = journal_pb2.StepRecord(number=number, phase=phase, fencing_token=token, data=data)
+                record = journal_pb2.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=step)
                 await self._record(asking, record)
             self.told.steps[recovery_id, number] = data
-        close = pb.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
+        close = journal_pb2.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
         await asking.ask(
             lambda member, within_s: member.journal.CloseRecovery(close, timeout=within_s), final=_OVERTAKEN
         )
         self.told.closed.add(recovery_id)
 
-    async def _record(self, asking: GroupClient, record: pb.RecordStepRequest) -> None:
+    async def _record(self, asking: GroupClient, record: journal_pb2.RecordStepRequest) -> None:
         await asking.ask(lambda member, within_s: member.journal.RecordStep(record, timeout=within_s), final=_OVERTAKEN)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, primary_pb2
 
 from services.consensus.core.state.journal import MAX_CLOSED
 from tests.chaos.holders import LEASE_KEY
@@ -60,7 +60,7 @@ async def count_writes(member: MemberProcess, told: Told, operations: Iterable[O
     return Counted(lost + len(missing), doubled, tuple(violations))
 
 
-def missing_writes(told: Told, records: Mapping[str, pb.RecoveryRecord]) -> list[str]:
+def missing_writes(told: Told, records: Mapping[str, journal_pb2.RecoveryRecord]) -> list[str]:
     """Return what was acknowledged of recoveries and is in no record, but for what the journal may have forgotten."""
     steps = {(record_id, step.number): step for record_id, record in records.items() for step in record.steps}
     ended = {recovery_id for recovery_id, record in records.items() if not record.open}
@@ -68,7 +68,7 @@ def missing_writes(told: Told, records: Mapping[str, pb.RecoveryRecord]) -> list
     missing = []
     for (recovery_id, number), data in told.steps.items():
         step = steps.get((recovery_id, number))
-        there = step is not None and step.data == data and step.phase == pb.StepRecord.PHASE_DONE
+        there = step is not None and step.data == data and step.phase == journal_pb2.StepRecord.PHASE_DONE
         if not there and recovery_id not in forgotten:
             missing.append(f"step {number} of {recovery_id}")
     return missing + [f"the end of {each}" for each in sorted(told.closed - ended - forgotten)]
@@ -89,17 +89,17 @@ def unexpected_refusals(told: Told) -> list[str]:
     return [f"unexpected refusal {reason}, {count} times" for reason, count in told.unexpected.items()]
 
 
-async def _primaries(member: MemberProcess) -> list[pb.Primary]:
-    request = pb.ListPrimariesRequest(page_size=_PAGE)
-    return list((await member.registry.ListPrimaries(request, timeout=_READ_S)).primaries)
+async def _primaries(member: MemberProcess) -> list[primary_pb2.Primary]:
+    request = primary_pb2.ListPrimariesRequest(page_size=_PAGE)
+    return list((await member.primary_service.ListPrimaries(request, timeout=_READ_S)).primaries)
 
 
-async def _records(member: MemberProcess) -> list[pb.RecoveryRecord]:
-    records: list[pb.RecoveryRecord] = []
+async def _records(member: MemberProcess) -> list[journal_pb2.RecoveryRecord]:
+    records: list[journal_pb2.RecoveryRecord] = []
     token = ""
     while True:
         page = await member.journal.ListRecords(
-            pb.ListRecordsRequest(page_size=_PAGE, page_token=token), timeout=_READ_S
+            journal_pb2.ListRecordsRequest(page_size=_PAGE, page_token=token), timeout=_READ_S
         )
         records += page.records
         token = page.next_page_token

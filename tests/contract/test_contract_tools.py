@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
+from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2, registry_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
@@ -29,7 +29,7 @@ ANALYSIS = "primacy.analysis.v1.AnalysisService"
 RECOVERY = "primacy.recovery.v1.RecoveryService"
 GROUP = "primacy.consensus.v1.GroupService"
 LEASES = "primacy.consensus.v1.LeaseService"
-REGISTRY = "primacy.consensus.v1.RegistryService"
+PRIMARIES = "primacy.consensus.v1.PrimaryService"
 HEALTH = "grpc.health.v1.Health"
 ERROR_INFO = "google.rpc.ErrorInfo"
 BAD_REQUEST = "google.rpc.BadRequest"
@@ -53,7 +53,7 @@ def reason(answer: Answer) -> tuple[str, str]:
         pytest.param("discovery", {DISCOVERY}, id="discovery"),
         pytest.param("analysis", {ANALYSIS}, id="analysis"),
         pytest.param("recovery", {RECOVERY}, id="recovery"),
-        pytest.param("consensus", {GROUP, LEASES, REGISTRY}, id="consensus"),
+        pytest.param("consensus", {GROUP, LEASES, PRIMARIES}, id="consensus"),
     ],
 )
 async def test_services_are_listed_by_reflection(
@@ -168,13 +168,13 @@ async def test_a_plan_changes_nothing(tool: Tool, staging: Staging) -> None:
 
 async def test_every_node_knows_the_primary_and_its_epoch(tool: Tool, staging: Staging) -> None:
     for node in (staging.leader, *staging.followers):
-        (message,) = (await tool.call(node.consensus, f"{REGISTRY}/ListPrimaries", {})).messages
+        (message,) = (await tool.call(node.consensus, f"{PRIMARIES}/ListPrimaries", {})).messages
         (primary,) = message["primaries"]
         assert (primary["endpoint"], primary["epoch"]) == (endpoint(staging.primary), "1")
 
 
 async def test_a_watch_of_the_directory_begins_with_all_primaries_and_shows_life(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.followers[0].consensus, f"{REGISTRY}/WatchPrimaries", {}, within_s=8)
+    answer = await tool.call(staging.followers[0].consensus, f"{PRIMARIES}/WatchPrimaries", {}, within_s=8)
     assert answer.code == "deadline_exceeded"
     assert endpoint(staging.primary) in [each["endpoint"] for each in answer.messages[0]["changed"]]
     assert len(answer.messages) >= 2
@@ -203,7 +203,7 @@ async def test_a_malformed_field_is_named(tool: Tool, staging: Staging) -> None:
         pytest.param("discovery", f"{DISCOVERY}/ListInstances", id="discovery"),
         pytest.param("analysis", f"{ANALYSIS}/ListFindings", id="analysis"),
         pytest.param("recovery", f"{RECOVERY}/ListRecoveries", id="recovery"),
-        pytest.param("consensus", f"{REGISTRY}/ListPrimaries", id="consensus"),
+        pytest.param("consensus", f"{PRIMARIES}/ListPrimaries", id="consensus"),
     ],
 )
 async def test_a_page_token_from_elsewhere_is_refused(tool: Tool, staging: Staging, service: str, method: str) -> None:
@@ -237,7 +237,7 @@ async def test_a_page_token_from_elsewhere_is_refused(tool: Tool, staging: Stagi
             id="recovery-recovery",
         ),
         pytest.param(
-            "consensus", f"{REGISTRY}/GetPrimary", {"cluster": "x"}, "CLUSTER_UNKNOWN", id="consensus-cluster"
+            "consensus", f"{PRIMARIES}/GetPrimary", {"cluster": "x"}, "CLUSTER_UNKNOWN", id="consensus-cluster"
         ),
     ],
 )
@@ -250,8 +250,8 @@ async def test_what_is_not_known_is_not_found(
 
 
 async def test_a_follower_answers_a_linearizable_read(tool: Tool, staging: Staging) -> None:
-    request = {"cluster": "x", "consistency": "CONSISTENCY_LINEARIZABLE"}
-    answer = await tool.call(staging.followers[0].consensus, f"{REGISTRY}/GetPrimary", request)
+    request = {"cluster": "x"}
+    answer = await tool.call(staging.followers[0].consensus, f"{PRIMARIES}/GetPrimary", request)
     assert reason(answer) == ("not_found", "CLUSTER_UNKNOWN")
 
 
@@ -298,7 +298,7 @@ async def test_neither_the_off_switch_nor_a_switchover_is_open_to_another_unix_u
         async with relay_of(NOBODY, node.consensus) as endpoint, open_channel(endpoint) as channel:
             group = consensus_pb2_grpc.GroupServiceStub(channel)
             assert (await group.GetStatus(consensus_pb2.GetStatusRequest())).leader.name
-            registry = consensus_pb2_grpc.RegistryServiceStub(channel)
+            registry = registry_pb2_grpc.RegistryServiceStub(channel)
             off = registry_pb2.SetSettingRequest(name="recoveries", value="off", reason="attack")
             await assert_refused(registry.SetSetting(off), "admin")
         async with relay_of(NOBODY, node.recovery) as endpoint, open_channel(endpoint) as channel:

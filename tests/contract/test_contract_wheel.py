@@ -29,6 +29,7 @@ import grpc
 from google.protobuf import any_pb2
 from google.rpc import error_details_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb, consensus_pb2_grpc as rpc
+from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
 
 leader, follower = sys.argv[1:]
 met = {"product_is_absent": importlib.util.find_spec("services") is None}
@@ -36,16 +37,17 @@ with grpc.insecure_channel(leader) as channel:
     status = rpc.GroupServiceStub(channel).GetStatus(pb.GetStatusRequest(), timeout=10)
     met["leader"] = status.leader.api_endpoint
     met["role"] = pb.Role.Name(status.role)
-    watch = rpc.RegistryServiceStub(channel).WatchPrimaries(pb.WatchPrimariesRequest(), timeout=10)
+    watch = primary_pb2_grpc.PrimaryServiceStub(channel).WatchPrimaries(primary_pb2.WatchPrimariesRequest(), timeout=10)
     met["first_revision_is_known"] = next(watch).revision >= 0
     watch.cancel()
 with grpc.insecure_channel(follower) as channel:
     ids = [str(uuid.uuid4()) for _ in "ab"]
-    request = pb.RegisterRecoveryRequest(
+    request = journal_pb2.RegisterRecoveryRequest(
         recovery_id=ids[0], cluster_id=ids[1], failed_instance="db1:3306", fencing_token=1
     )
     try:
-        rpc.JournalServiceStub(channel).RegisterRecovery(request, timeout=10, metadata=[("primacy-forward", "never")])
+        journal = journal_pb2_grpc.JournalServiceStub(channel)
+        journal.RegisterRecovery(request, timeout=10, metadata=[("primacy-forward", "never")])
     except grpc.RpcError as error:
         met["code"] = error.code().name
         metadata = dict(error.trailing_metadata())

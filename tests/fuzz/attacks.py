@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.shared.runtime.status import parse_error
 
@@ -42,9 +42,9 @@ _API_UNARY: Final = tuple(
         "LeaseService/Acquire",
         "LeaseService/Check",
         "LeaseService/Release",
-        "RegistryService/PublishPrimary",
-        "RegistryService/GetPrimary",
-        "RegistryService/ListPrimaries",
+        "StateService/PublishPrimary",
+        "PrimaryService/GetPrimary",
+        "PrimaryService/ListPrimaries",
     )
 )
 _API_STREAMS: Final = ("/primacy.consensus.v1.LeaseService/KeepAlive",)

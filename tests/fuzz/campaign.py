@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.settings import ConsensusSettings
 from tests.fuzz.attacks import ATTACKS, Target

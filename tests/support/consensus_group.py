@@ -16,6 +16,15 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import (
+    journal_pb2,
+    journal_pb2_grpc,
+    lease_pb2,
+    lease_pb2_grpc,
+    primary_pb2_grpc,
+    registry_pb2_grpc,
+    state_pb2_grpc,
+)
 
 from services.shared.runtime.grpc_client import open_channel
 from tests.support.eventually import eventually
@@ -95,19 +104,29 @@ class MemberProcess:
         return pb_grpc.GroupServiceStub(self.channel)
 
     @property
-    def leases(self) -> pb_grpc.LeaseServiceAsyncStub:
+    def leases(self) -> lease_pb2_grpc.LeaseServiceAsyncStub:
         """Its LeaseService."""
-        return pb_grpc.LeaseServiceStub(self.channel)
+        return lease_pb2_grpc.LeaseServiceStub(self.channel)
 
     @property
-    def registry(self) -> pb_grpc.RegistryServiceAsyncStub:
+    def primary_service(self) -> primary_pb2_grpc.PrimaryServiceAsyncStub:
+        """Its PrimaryService."""
+        return primary_pb2_grpc.PrimaryServiceStub(self.channel)
+
+    @property
+    def state(self) -> state_pb2_grpc.StateServiceAsyncStub:
+        """Its StateService."""
+        return state_pb2_grpc.StateServiceStub(self.channel)
+
+    @property
+    def registry(self) -> registry_pb2_grpc.RegistryServiceAsyncStub:
         """Its RegistryService."""
-        return pb_grpc.RegistryServiceStub(self.channel)
+        return registry_pb2_grpc.RegistryServiceStub(self.channel)
 
     @property
-    def journal(self) -> pb_grpc.JournalServiceAsyncStub:
+    def journal(self) -> journal_pb2_grpc.JournalServiceAsyncStub:
         """Its JournalService."""
-        return pb_grpc.JournalServiceStub(self.channel)
+        return journal_pb2_grpc.JournalServiceStub(self.channel)
 
     def start(self) -> None:
         """Start its process."""
@@ -301,9 +320,9 @@ def new_id() -> str:
     return str(uuid.uuid4())
 
 
-async def acquire(member: MemberProcess, session_id: str | None = None) -> pb.AcquireResponse:
+async def acquire(member: MemberProcess, session_id: str | None = None) -> lease_pb2.AcquireResponse:
     """Acquire the lease `recovery` beside a member."""
-    request = pb.AcquireRequest(name=LEASE, session_id=session_id or new_id())
+    request = lease_pb2.AcquireRequest(name=LEASE, session_id=session_id or new_id())
     return await member.leases.Acquire(request, timeout=5)
 
 
@@ -314,9 +333,9 @@ async def register(
     cluster_id: str | None = None,
     recovery_id: str | None = None,
     forward: bool = True,
-) -> pb.RecoveryRecord:
+) -> journal_pb2.RecoveryRecord:
     """Open a recovery; without `forward` a follower refuses it rather than ask the leader."""
-    request = pb.RegisterRecoveryRequest(
+    request = journal_pb2.RegisterRecoveryRequest(
         recovery_id=recovery_id or new_id(),
         fencing_token=token,
         cluster_id=cluster_id or new_id(),

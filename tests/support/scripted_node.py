@@ -13,7 +13,7 @@ import grpc
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
 from primacy.topology.v1 import topology_pb2 as pb
@@ -178,12 +178,12 @@ class ScriptedNode(grpc.GenericRpcHandler):
 
     def _primaries(self) -> Message:
         entries = [
-            consensus_pb2.Primary(cluster_id=cluster_id, endpoint=each.endpoint, epoch=1)
+            primary_pb2.Primary(cluster_id=cluster_id, endpoint=each.endpoint, epoch=1)
             for cluster_id, each in self._primaries_by_id().items()
         ]
         for entry in entries:
             entry.publish_time.FromSeconds(int(time.time()) - 86_400)
-        return consensus_pb2.WatchPrimariesResponse(revision=1, changed=entries)
+        return primary_pb2.WatchPrimariesResponse(revision=1, changed=entries)
 
     def _status(self, _: Any) -> Message:
         return consensus_pb2.GetStatusResponse(

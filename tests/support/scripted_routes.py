@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import journal_pb2, primary_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
@@ -48,19 +48,19 @@ class RoutingNode(ScriptedNode):
         """Report an open failover of the primary."""
         successor = None if chosen is None else pb.Endpoint(host=self._host, port=chosen)
         data = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, successor=successor)
-        record = consensus_pb2.RecoveryRecord(
+        record = journal_pb2.RecoveryRecord(
             recovery_id="1", failed_instance=f"{self._host}:{self._primary}", open=True, data=data.SerializeToString()
         )
-        self.send("WatchRecords", consensus_pb2.WatchRecordsResponse(changed=[record]))
+        self.send("WatchRecords", journal_pb2.WatchRecordsResponse(changed=[record]))
 
     def _primaries(self) -> Message:
         endpoint = pb.Endpoint(host=self._host, port=self._primary)
-        primary = consensus_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
-        return consensus_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())
+        primary = primary_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
+        return primary_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())
 
     def _progress(self, method: Method) -> Message:
         if method.name == "WatchPrimaries":
-            return consensus_pb2.WatchPrimariesResponse(staleness=self._staleness())
+            return primary_pb2.WatchPrimariesResponse(staleness=self._staleness())
         return super()._progress(method)
 
     def _staleness(self) -> Duration:

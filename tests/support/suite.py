@@ -19,7 +19,17 @@ from typing import Any, Final, Self
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
-from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc, registry_pb2
+from primacy.consensus.v1 import (
+    audit_pb2,
+    audit_pb2_grpc,
+    consensus_pb2,
+    consensus_pb2_grpc,
+    primary_pb2,
+    primary_pb2_grpc,
+    registry_pb2,
+    registry_pb2_grpc,
+    state_pb2_grpc,
+)
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
@@ -141,9 +151,19 @@ class SuiteNode:
         return consensus_pb2_grpc.GroupServiceStub(self.channel(Service.CONSENSUS))
 
     @property
-    def registry(self) -> consensus_pb2_grpc.RegistryServiceAsyncStub:
+    def primary_service(self) -> primary_pb2_grpc.PrimaryServiceAsyncStub:
+        """Its PrimaryService."""
+        return primary_pb2_grpc.PrimaryServiceStub(self.channel(Service.CONSENSUS))
+
+    @property
+    def state(self) -> state_pb2_grpc.StateServiceAsyncStub:
+        """Its StateService."""
+        return state_pb2_grpc.StateServiceStub(self.channel(Service.CONSENSUS))
+
+    @property
+    def registry(self) -> registry_pb2_grpc.RegistryServiceAsyncStub:
         """Its RegistryService."""
-        return consensus_pb2_grpc.RegistryServiceStub(self.channel(Service.CONSENSUS))
+        return registry_pb2_grpc.RegistryServiceStub(self.channel(Service.CONSENSUS))
 
     def start(self) -> None:
         """Start what does not run."""
@@ -198,9 +218,9 @@ class SuiteNode:
         answer = await self.recovery.ListRecoveries(recovery_pb2.ListRecoveriesRequest(), timeout=_CALL_TIMEOUT_S)
         return list(answer.recoveries)
 
-    async def primaries(self) -> dict[str, consensus_pb2.Primary]:
+    async def primaries(self) -> dict[str, primary_pb2.Primary]:
         """Return its copy of the directory, by `host:port` of the primary."""
-        answer = await self.registry.ListPrimaries(consensus_pb2.ListPrimariesRequest(), timeout=_CALL_TIMEOUT_S)
+        answer = await self.primary_service.ListPrimaries(primary_pb2.ListPrimariesRequest(), timeout=_CALL_TIMEOUT_S)
         return {f"{each.endpoint.host}:{each.endpoint.port}": each for each in answer.primaries}
 
     async def knows(self, fleet: Fleet, primary: LabInstance | None = None) -> bool:

@@ -13,6 +13,7 @@ from typing import Final
 
 from google.protobuf import duration_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.consensus.core.state.commands import (
@@ -111,7 +112,7 @@ def _milliseconds(duration: duration_pb2.Duration, field: str) -> int:
     return round(duration_from_request(duration, field) / _MILLISECOND)
 
 
-def publish_from_proto(request: pb.PublishPrimaryRequest) -> PublishPrimary:
+def publish_from_proto(request: state_pb2.PublishPrimaryRequest) -> PublishPrimary:
     endpoint = key_from_request(request.endpoint, "endpoint")
     return PublishPrimary(
         request_id=uuid_from_request(request.request_id, "request_id"),
@@ -126,7 +127,7 @@ def publish_from_proto(request: pb.PublishPrimaryRequest) -> PublishPrimary:
     )
 
 
-def register_from_proto(request: pb.RegisterRecoveryRequest) -> RegisterRecovery:
+def register_from_proto(request: journal_pb2.RegisterRecoveryRequest) -> RegisterRecovery:
     return RegisterRecovery(
         recovery_id=uuid_from_request(request.recovery_id, "recovery_id"),
         fencing_token=token_from_request(request.fencing_token),
@@ -141,12 +142,12 @@ def register_from_proto(request: pb.RegisterRecoveryRequest) -> RegisterRecovery
     )
 
 
-def adopt_from_proto(request: pb.AdoptRecoveryRequest) -> AdoptRecovery:
+def adopt_from_proto(request: journal_pb2.AdoptRecoveryRequest) -> AdoptRecovery:
     recovery_id = uuid_from_request(request.recovery_id, "recovery_id")
     return AdoptRecovery(recovery_id, token_from_request(request.fencing_token))
 
 
-def record_steps_from_proto(request: pb.RecordStepRequest) -> RecordSteps:
+def record_steps_from_proto(request: journal_pb2.RecordStepRequest) -> RecordSteps:
     first, more = request.step, request.more_steps
     return RecordSteps(
         recovery_id=uuid_from_request(request.recovery_id, "recovery_id"),
@@ -158,7 +159,7 @@ def record_steps_from_proto(request: pb.RecordStepRequest) -> RecordSteps:
     )
 
 
-def close_from_proto(request: pb.CloseRecoveryRequest) -> CloseRecovery:
+def close_from_proto(request: journal_pb2.CloseRecoveryRequest) -> CloseRecovery:
     return CloseRecovery(
         recovery_id=uuid_from_request(request.recovery_id, "recovery_id"),
         fencing_token=token_from_request(request.fencing_token),
@@ -167,7 +168,7 @@ def close_from_proto(request: pb.CloseRecoveryRequest) -> CloseRecovery:
     )
 
 
-def acknowledge_from_proto(request: pb.AcknowledgeRecoveriesRequest) -> AcknowledgeRecoveries:
+def acknowledge_from_proto(request: journal_pb2.AcknowledgeRecoveriesRequest) -> AcknowledgeRecoveries:
     owner = text_from_request(request.owner, "owner")
     comment = text_from_request(request.comment, "comment", longest=MAX_STATEMENT)
     match request.WhichOneof("which"):
@@ -186,7 +187,7 @@ def acknowledge_from_proto(request: pb.AcknowledgeRecoveriesRequest) -> Acknowle
             raise InvalidField("which", "is required: a recovery, a cluster, an instance, or `all`")
 
 
-def note_stop_from_proto(request: pb.NoteStopRequest) -> NoteStop:
+def note_stop_from_proto(request: journal_pb2.NoteStopRequest) -> NoteStop:
     stop = request.stop
     if stop.step < 1:
         raise InvalidField("stop.step", "is required: steps are numbered from 1")
@@ -202,7 +203,7 @@ def note_stop_from_proto(request: pb.NoteStopRequest) -> NoteStop:
     )
 
 
-def _steps_from_request(steps: Sequence[pb.StepRecord], fields: Sequence[str]) -> tuple[StepWrite, ...]:
+def _steps_from_request(steps: Sequence[journal_pb2.StepRecord], fields: Sequence[str]) -> tuple[StepWrite, ...]:
     if len(steps) > MAX_STEPS:
         raise InvalidField(fields[-1], f"at most {MAX_STEPS} in one request")
     if len(steps) > 1 and len({step.number for step in steps}) != len(steps):
@@ -210,7 +211,7 @@ def _steps_from_request(steps: Sequence[pb.StepRecord], fields: Sequence[str]) -
     return tuple(_step_from_request(step, field) for step, field in zip(steps, fields, strict=True))
 
 
-def _step_from_request(step: pb.StepRecord, field: str) -> StepWrite:
+def _step_from_request(step: journal_pb2.StepRecord, field: str) -> StepWrite:
     if step.number < 1:
         raise InvalidField(f"{field}.number", "is required: steps are numbered from 1")
     if step.phase not in _PHASES:
@@ -228,9 +229,9 @@ def _step_from_request(step: pb.StepRecord, field: str) -> StepWrite:
 lease_to_proto, _ = mapping(LeaseGrant, pb.Lease, names={"grant_term": "", "live": ""})
 
 
-def validity_to_proto(validity: Validity, boot_id: str) -> pb.LeaseValidity:
+def validity_to_proto(validity: Validity, boot_id: str) -> lease_pb2.LeaseValidity:
     """Return how long a lease can be relied upon."""
-    return pb.LeaseValidity(
+    return lease_pb2.LeaseValidity(
         lease_seq=validity.lease_seq,
         valid_until_boottime_ns=validity.valid_until_ns,
         boot_id=boot_id,
@@ -238,19 +239,21 @@ def validity_to_proto(validity: Validity, boot_id: str) -> pb.LeaseValidity:
     )
 
 
-def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> pb.Primary:
+def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.Primary:
     """Return a cluster's primary; empty `alias` = the registry has no name for the cluster."""
-    return pb.Primary(
+    return primary_pb2.Primary(
         cluster_id=primary.cluster_id,
         alias=alias or primary.alias,
         published_alias=primary.alias,
+        host=primary.host,
+        port=primary.port,
         endpoint=topology_pb2.Endpoint(host=primary.host, port=primary.port),
         server_uuid=primary.server_uuid,
         epoch=primary.epoch,
         publish_time=milliseconds_to_time(primary.publish_ms),
         recovery_id=primary.recovery_id,
         former=[
-            pb.FormerPrimary(
+            primary_pb2.FormerPrimary(
                 endpoint=topology_pb2.Endpoint(host=former.host, port=former.port),
                 server_uuid=former.server_uuid,
                 epoch=former.epoch,
@@ -261,17 +264,17 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> pb.Primary:
     )
 
 
-mapping(Acknowledgement, pb.Acknowledgement, names={"write_ms": "time"})
-mapping(StopRecord, pb.Stop, names={"stop_ms": "stop_time", "log_index": ""})
+mapping(Acknowledgement, journal_pb2.Acknowledgement, names={"write_ms": "time"})
+mapping(StopRecord, journal_pb2.Stop, names={"stop_ms": "stop_time", "log_index": ""})
 mapping(
     StepRecord,
-    pb.StepRecord,
+    journal_pb2.StepRecord,
     names={"hold_ms": "hold", "intent_ms": "intent_time", "end_ms": "end_time", "log_index": ""},
 )
 hold_to_proto = mapping(Hold, pb.Hold, names={"bound_ms": "bound", "propose_ms": "propose_time"})[0]
 _record_to_proto = mapping(
     RecoveryRecord,
-    pb.RecoveryRecord,
+    journal_pb2.RecoveryRecord,
     names={
         "is_open": "open",
         "register_ms": "register_time",
@@ -282,7 +285,7 @@ _record_to_proto = mapping(
 )[0]
 
 
-def recovery_to_proto(recovery: RecoveryRecord) -> pb.RecoveryRecord:
+def recovery_to_proto(recovery: RecoveryRecord) -> journal_pb2.RecoveryRecord:
     """Return a record with the log index of its last change, which may be its acknowledgement."""
     message = _record_to_proto(recovery)
     message.log_index = recovery.newest_index

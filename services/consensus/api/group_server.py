@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
-from datetime import timedelta
-from typing import Any, Final
+from typing import Any
 
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
@@ -18,9 +17,6 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupAdministration, GroupChange, GroupChanges
 from services.consensus.member_rejoin import Rejoin
-
-_DEFAULT_HOLD: Final = timedelta(seconds=10)
-"""Default time for which a member does not campaign after stepping down."""
 
 
 class GroupServicer(pb_grpc.GroupServiceServicer):
@@ -138,15 +134,11 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
     async def TransferLeadership(
         self, request: pb.TransferLeadershipRequest, context: Any
     ) -> pb.TransferLeadershipResponse:
-        done = await self._changes.transfer(request.member_id, force=request.force, validate_only=request.validate_only)
-        return pb.TransferLeadershipResponse(leader=convert.leader_to_proto(done.leader), term=done.term)
-
-    async def StepDown(self, request: pb.StepDownRequest, context: Any) -> pb.StepDownResponse:
-        hold = duration_from_request(request.hold, "hold") if request.HasField("hold") else _DEFAULT_HOLD
+        hold_s = duration_from_request(request.hold, "hold").total_seconds()
         done = await self._changes.transfer(
-            hold_s=hold.total_seconds(), force=request.force, validate_only=request.validate_only
+            request.member_id, hold_s=hold_s, force=request.force, validate_only=request.validate_only
         )
-        return pb.StepDownResponse(leader=convert.leader_to_proto(done.leader), term=done.term)
+        return pb.TransferLeadershipResponse(leader=convert.leader_to_proto(done.leader), term=done.term)
 
 
 def _changed_to_proto(done: GroupChange) -> dict[str, Any]:

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
-from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, consensus_pb2_grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc, journal_pb2_grpc
+from primacy.consensus.v1 import journal_pb2 as pb
 
 from services.consensus.api import convert
 from services.consensus.app import ConsensusApp
@@ -70,7 +70,7 @@ def chunks(messages: Sequence[MessageT]) -> Iterator[Sequence[MessageT]]:
     yield chunk
 
 
-class JournalServicer(consensus_pb2_grpc.JournalServiceServicer):
+class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
     """Records of recoveries and their steps."""
 
     def __init__(self, app: ConsensusApp) -> None:
@@ -152,14 +152,11 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
     def __init__(self, app: ConsensusApp) -> None:
         self._app = app
 
-    async def AddAuditRecords(
-        self, request: audit_pb2.AddAuditRecordsRequest, context: Any
-    ) -> audit_pb2.AddAuditRecordsResponse:
-        if len(request.records) > _MAX_ADDED:
+    async def add(self, records: Sequence[audit_pb2.AuditRecord]) -> None:
+        """Commit records; raise `InvalidField`, or the errors of `ConsensusApp.propose`."""
+        if len(records) > _MAX_ADDED:
             raise InvalidField("records", f"are more than {_MAX_ADDED}")
-        records = tuple(map(_record_from_proto, request.records))
-        await self._app.propose(AddAuditRecords(records, self._keep_ms()))
-        return audit_pb2.AddAuditRecordsResponse()
+        await self._app.propose(AddAuditRecords(tuple(map(_record_from_proto, records)), self._keep_ms()))
 
     async def ListAuditRecords(
         self, request: audit_pb2.ListAuditRecordsRequest, context: Any

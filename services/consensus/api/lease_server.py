@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc
+from primacy.consensus.v1 import lease_pb2 as pb
+from primacy.consensus.v1 import lease_pb2_grpc
 
 from services.consensus.api import convert
 from services.consensus.api.journal_server import PROGRESS_S
@@ -21,7 +21,7 @@ MIN_EXTENSION_NS: Final = 30_000_000
 _NO_LEASE: Final = 0
 
 
-class LeaseServicer(consensus_pb2_grpc.LeaseServiceServicer):
+class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
     """Exclusive, time-limited leases."""
 
     def __init__(self, holders: LeaseHolders, readiness: Readiness, boot_id: str) -> None:

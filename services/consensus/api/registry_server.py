@@ -1,4 +1,4 @@
-"""gRPC servicer of the registry: the directory of primaries, and one implementation for the items of all kinds.
+"""gRPC servicer of the registry: one implementation for the items of all kinds.
 
 The registry can be read once, or as a stream of changes. A write about a server or cluster that this node's discovery
 service does not know is refused unless it is forced.
@@ -16,14 +16,13 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import registry_pb2
+from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
 from services.consensus.api import convert
-from services.consensus.api.journal_server import PROGRESS_S, chunks, watch_changes
+from services.consensus.api.journal_server import PROGRESS_S, chunks
 from services.consensus.api.registry_requests import (
     KINDS,
     Kind,
@@ -36,7 +35,6 @@ from services.consensus.api.registry_requests import (
 )
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
-from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
@@ -172,7 +170,7 @@ async def _is_missing(call: Awaitable[object]) -> bool:
     return False
 
 
-_SERVICE: Final = pb.DESCRIPTOR.services_by_name["RegistryService"]
+_SERVICE: Final = registry_pb2.DESCRIPTOR.services_by_name["RegistryService"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,7 +213,7 @@ def replaced_item(app: ConsensusApp, method: str, request: Any) -> registry_pb2.
 
 
 class RegistryServicer(pb_grpc.RegistryServiceServicer):
-    """Primaries of clusters; downtimes, maintenances, promotion rules, tags, pools, names, policies and settings."""
+    """Downtimes, maintenances, promotion rules, tags, pools, names, policies and settings."""
 
     def __init__(self, app: ConsensusApp, servers: KnownServers) -> None:
         self._app = app
@@ -230,12 +228,12 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
             if method.removes:
                 item = await self._app.ask(Item, remove_from_request(method.kind, request))
             else:
-                item = await self._put(method.kind, request)
+                item = await self.put(method.kind, request)
             return method.response(**{method.field: item.value})
 
         return serve
 
-    async def _put(self, kind: Kind, request: Any) -> Item:
+    async def put(self, kind: Kind, request: Any) -> Item:
         """Write an item; raise `InstanceUnknown` or `ClusterUnknown` for what is probably misspelled."""
         command = put_from_request(kind, request)
         instances, cluster_id = subjects_of(item_from_request(kind, request, kind.key))
@@ -280,35 +278,3 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
                     staleness=staleness,
                 )
             first = False
-
-    async def PublishPrimary(self, request: pb.PublishPrimaryRequest, context: Any) -> pb.PublishPrimaryResponse:
-        primary = await self._app.ask(PublishedPrimary, convert.publish_from_proto(request))
-        return pb.PublishPrimaryResponse(primary=convert.primary_to_proto(primary))
-
-    async def GetPrimary(self, request: pb.GetPrimaryRequest, context: Any) -> pb.GetPrimaryResponse:
-        cluster = convert.text_from_request(request.cluster, "cluster")
-        linearizable = request.consistency == pb.CONSISTENCY_LINEARIZABLE
-        primary = await self._app.primary(cluster, linearizable=linearizable)
-        staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
-        return pb.GetPrimaryResponse(primary=self._named(primary), staleness=staleness)
-
-    async def ListPrimaries(self, request: pb.ListPrimariesRequest, context: Any) -> pb.ListPrimariesResponse:
-        primaries = [self._named(primary) for primary in self._app.loop.machine.directory.all()]
-        page, next_page_token = page_of(
-            primaries, lambda primary: (primary.alias, primary.cluster_id), request.page_size, request.page_token
-        )
-        return pb.ListPrimariesResponse(primaries=page, next_page_token=next_page_token)
-
-    async def WatchPrimaries(
-        self, request: pb.WatchPrimariesRequest, context: Any
-    ) -> AsyncIterator[pb.WatchPrimariesResponse]:
-        async for revision, changed in watch_changes(self._app.loop, self._changed_since):
-            staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
-            yield pb.WatchPrimariesResponse(revision=revision, changed=changed, staleness=staleness)
-
-    def _changed_since(self, log_index: int) -> Sequence[pb.Primary]:
-        return [self._named(primary) for primary in self._app.loop.machine.directory.changed_since(log_index)]
-
-    def _named(self, primary: PublishedPrimary) -> pb.Primary:
-        name = self._app.loop.machine.registry.get("cluster_name", primary.cluster_id)
-        return convert.primary_to_proto(primary, name.value.alias if name is not None else "")

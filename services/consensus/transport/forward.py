@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import grpc
 from google.rpc import code_pb2, status_pb2
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import raft_pb2 as pb
+from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.consensus.core.errors import OutcomeUnknown
 from services.consensus.transport.snapshot_transfer import Route

@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Final, TypeVar
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import raft_pb2 as pb
+from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.consensus.core.raft.messages import Message, PreVoteResponse, VoteResponse
 from services.consensus.core.raft.model import Configuration, LogMark

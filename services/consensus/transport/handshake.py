@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.core.raft.model import NO_MEMBERS, Configuration, RaftMember
 from services.consensus.core.state.group import FIRST_GROUP_VERSION

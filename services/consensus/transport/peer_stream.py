@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import raft_pb2 as pb
+from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.consensus.core.raft.messages import AppendAck, Heartbeat, HeartbeatAck
 from services.consensus.transport.convert_raft import StreamMessage, frame_of

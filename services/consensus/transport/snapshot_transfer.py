@@ -16,8 +16,8 @@ from typing import IO, Any, Final
 
 import google_crc32c
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import raft_pb2 as pb
+from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.consensus.core.raft.model import LogMark
 from services.consensus.core.state.snapshot import SnapshotRefused

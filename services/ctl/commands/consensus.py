@@ -308,8 +308,8 @@ async def step_down(
     dry_run: DryRunOption = False,
 ) -> None:
     """Make the leader step down in favour of the most suitable member, and stay a follower for a while."""
-    request = pb.StepDownRequest(hold=parse_span(hold), force=force, validate_only=dry_run)
-    done = await session.suite.leader(GROUP.call(lambda stub: stub.StepDown, request))
+    request = pb.TransferLeadershipRequest(hold=parse_span(hold), force=force, validate_only=dry_run)
+    done = await session.suite.leader(GROUP.call(lambda stub: stub.TransferLeadership, request))
     session.show(lambda: [leads_line(done.leader, done.term, dry_run)], done)
 
 

@@ -10,12 +10,12 @@ from typing import Annotated, Final
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.arguments import OnlyClusterArgument, parse_endpoint
-from services.ctl.client import DISCOVERY, REGISTRY, NodeResult, Suite, known_nodes
+from services.ctl.client import DISCOVERY, PRIMARIES, NodeResult, Suite, known_nodes
 from services.ctl.commands.findings import list_findings
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import json_line
@@ -254,16 +254,16 @@ async def primaries(
         session.show(lambda: primaries_lines(published), {"primaries": published})
 
 
-async def list_primaries(suite: Suite) -> list[consensus_pb2.Primary]:
+async def list_primaries(suite: Suite) -> list[primary_pb2.Primary]:
     """Return all entries of the directory, by alias."""
-    response = await suite.all(REGISTRY, lambda stub: stub.ListPrimaries, consensus_pb2.ListPrimariesRequest())
+    response = await suite.all(PRIMARIES, lambda stub: stub.ListPrimaries, primary_pb2.ListPrimariesRequest())
     return list(response.primaries)
 
 
 async def _watch_primaries(session: CommandSession) -> None:
     """Show every entry with a higher epoch than before; older entries from a lagging node are ignored."""
     epochs: dict[str, int] = {}
-    stream = REGISTRY.stream(lambda stub: stub.WatchPrimaries, consensus_pb2.WatchPrimariesRequest())
+    stream = PRIMARIES.stream(lambda stub: stub.WatchPrimaries, primary_pb2.WatchPrimariesRequest())
     async for message in session.suite.watch(stream):
         for primary in message.changed:
             if primary.epoch > epochs.get(primary.cluster_id, 0):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -378,14 +378,14 @@ def cleared_lines(counts: Mapping[str, object]) -> list[Line]:
     ]
 
 
-def primaries_lines(primaries: Sequence[consensus_pb2.Primary]) -> list[Line]:
+def primaries_lines(primaries: Sequence[primary_pb2.Primary]) -> list[Line]:
     """Return one line per cluster, aligned."""
     if not primaries:
         return [line("the directory is empty: no primary was published yet")]
     return columns([_primary_cells(primary) for primary in primaries])
 
 
-def _primary_cells(primary: consensus_pb2.Primary) -> Sequence[Cell]:
+def _primary_cells(primary: primary_pb2.Primary) -> Sequence[Cell]:
     since = time_text(primary.publish_time) if primary.HasField("publish_time") else "-"
     how = f"recovery {primary.recovery_id}" if primary.recovery_id else "discovered"
     formerly = ", ".join(endpoint_text(former.endpoint) for former in primary.former[:2])

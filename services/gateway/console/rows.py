@@ -14,7 +14,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, registry_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -115,7 +115,7 @@ def cluster_row(cluster: topology_pb2.Cluster) -> Row:
     )
 
 
-def primary_row(primary: consensus_pb2.Primary) -> Row:
+def primary_row(primary: primary_pb2.Primary) -> Row:
     return _compact(at=endpoint_text(primary.endpoint), epoch=primary.epoch, since=_milliseconds(primary.publish_time))
 
 
@@ -150,7 +150,7 @@ def blocker_row(blocked: recovery_pb2.BlockedFinding) -> Row:
     )
 
 
-def recovery_row(record: consensus_pb2.RecoveryRecord) -> Row:
+def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
     recovery = recovery_pb2.Recovery.FromString(record.data)
     change = recovery.change
     loss = _word(recovery_pb2.Loss.State, recovery.loss.state, "STATE_") if recovery.HasField("loss") else None

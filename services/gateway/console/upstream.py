@@ -11,7 +11,16 @@ from typing import Final
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
-from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
+from primacy.consensus.v1 import (
+    consensus_pb2,
+    consensus_pb2_grpc,
+    journal_pb2,
+    journal_pb2_grpc,
+    primary_pb2,
+    primary_pb2_grpc,
+    registry_pb2,
+    registry_pb2_grpc,
+)
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recovery_pb2_grpc
 
@@ -53,8 +62,9 @@ class BoardFeed:
         self._health: health_pb2_grpc.HealthServiceAsyncStub = health_pb2_grpc.HealthServiceStub(channels["recovery"])
         consensus = channels["consensus"]
         self._group: consensus_pb2_grpc.GroupServiceAsyncStub = consensus_pb2_grpc.GroupServiceStub(consensus)
-        self._registry: consensus_pb2_grpc.RegistryServiceAsyncStub = consensus_pb2_grpc.RegistryServiceStub(consensus)
-        self._journal: consensus_pb2_grpc.JournalServiceAsyncStub = consensus_pb2_grpc.JournalServiceStub(consensus)
+        self._registry: registry_pb2_grpc.RegistryServiceAsyncStub = registry_pb2_grpc.RegistryServiceStub(consensus)
+        self._directory: primary_pb2_grpc.PrimaryServiceAsyncStub = primary_pb2_grpc.PrimaryServiceStub(consensus)
+        self._journal: journal_pb2_grpc.JournalServiceAsyncStub = journal_pb2_grpc.JournalServiceStub(consensus)
         self._readers = 0
         self._tasks: list[asyncio.Task[None]] = []
         self._end: asyncio.TimerHandle | None = None
@@ -172,14 +182,14 @@ class BoardFeed:
                 self.board.put(f"findings/{name}", value)
 
     async def _follow_primaries(self) -> None:
-        call = self._registry.WatchPrimaries(consensus_pb2.WatchPrimariesRequest())
+        call = self._directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         async for message in follow(call, "consensus", _SILENCE):
             self._responds("consensus")
             for primary in message.changed:
                 self.board.put(f"primary/{primary.cluster_id}", rows.primary_row(primary))
 
     async def _follow_recoveries(self) -> None:
-        call = self._journal.WatchRecords(consensus_pb2.WatchRecordsRequest())
+        call = self._journal.WatchRecords(journal_pb2.WatchRecordsRequest())
         async for message in follow(call, "consensus", _SILENCE):
             for record in message.changed:
                 self.board.put(f"recovery/{record.recovery_id}", rows.recovery_row(record))

@@ -334,7 +334,7 @@ async def _yield(asked: Asked) -> Any:
 
 
 async def _reelect(asked: Asked) -> Any:
-    await asked.client.call(GROUP, "StepDown")
+    await asked.client.call(GROUP, "TransferLeadership", hold=timedelta(seconds=10))
     return Envelope(message="Another member becomes the leader")
 
 

@@ -9,18 +9,25 @@ from datetime import timedelta
 from typing import Any, Final, NoReturn, TypeVar
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
-from primacy.consensus.v1 import registry_pb2
+from primacy.consensus.v1 import (
+    journal_pb2,
+    journal_pb2_grpc,
+    lease_pb2,
+    lease_pb2_grpc,
+    primary_pb2_grpc,
+    registry_pb2,
+    registry_pb2_grpc,
+    state_pb2,
+    state_pb2_grpc,
+)
 
 from services.recovery.core.gates.gates import forbidden_by
 from services.recovery.core.lease import LeaseState
 from services.recovery.core.model.errors import (
     AntiFlapping,
-    PolicyContradiction,
     RecoveryOpen,
     RecoveryUnknown,
-    RequestIdReused,
 )
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery, RecoverySelection
@@ -36,11 +43,9 @@ from services.recovery.messages.convert import (
 from services.recovery.ports import JournalRefused, JournalUnavailable, LeaseRefused
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import (
-    ClusterUnknown,
     DependencyUnavailable,
     DomainError,
     EpochChanged,
-    InstanceUnknown,
     InvalidField,
     StaleFencingToken,
 )
@@ -59,7 +64,7 @@ _WRITE_TIMEOUT_S: Final = 2.0
 _USER_TIMEOUT_S: Final = 5.0
 """Longest wait for the commit of what a user decides."""
 _CHECK_TIMEOUT_S: Final = 0.5
-_HELD: Final = frozenset({pb.KeepAliveResponse.STATE_LIVE, pb.KeepAliveResponse.STATE_DRAINING})
+_HELD: Final = frozenset({lease_pb2.KeepAliveResponse.STATE_LIVE, lease_pb2.KeepAliveResponse.STATE_DRAINING})
 """States in which the lease is held. During a leadership transfer only the running step may continue."""
 _PASSING: Final = frozenset({"NOT_LEADER", "NO_LEADER", "OVERLOADED", "OUTCOME_UNKNOWN"})
 _PASSING_CODES: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
@@ -71,14 +76,16 @@ class ConsensusClient:
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self.group = pb_grpc.GroupServiceStub(channel)
-        self.registry = pb_grpc.RegistryServiceStub(channel)
-        self.records = pb_grpc.JournalServiceStub(channel)
-        self.leases = pb_grpc.LeaseServiceStub(channel)
+        self.registry = registry_pb2_grpc.RegistryServiceStub(channel)
+        self.primaries = primary_pb2_grpc.PrimaryServiceStub(channel)
+        self.state = state_pb2_grpc.StateServiceStub(channel)
+        self.records = journal_pb2_grpc.JournalServiceStub(channel)
+        self.leases = lease_pb2_grpc.LeaseServiceStub(channel)
 
     async def register(
         self, recovery: Recovery, steps: Sequence[Step], block_period: timedelta, policy_revision: int
     ) -> Record:
-        request = pb.RegisterRecoveryRequest(
+        request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
             cluster_id=recovery.cluster_id,
@@ -94,13 +101,13 @@ class ConsensusClient:
         return record_from_proto(response.record)
 
     async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
-        request = pb.AdoptRecoveryRequest(recovery_id=recovery_id, fencing_token=fencing_token)
+        request = journal_pb2.AdoptRecoveryRequest(recovery_id=recovery_id, fencing_token=fencing_token)
         response = await _call(recovery_id, self.records.AdoptRecovery(request, **_within()))
         return record_from_proto(response.record)
 
     async def record(self, recovery: Recovery, steps: Sequence[Step]) -> None:
         records = [step_record_to_proto(step) for step in steps]
-        request = pb.RecordStepRequest(
+        request = journal_pb2.RecordStepRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
             step=records[0],
@@ -114,7 +121,7 @@ class ConsensusClient:
             )
 
     async def close(self, recovery: Recovery) -> Record:
-        request = pb.CloseRecoveryRequest(
+        request = journal_pb2.CloseRecoveryRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
             data=_data(recovery),
@@ -124,18 +131,18 @@ class ConsensusClient:
         return record_from_proto(response.record)
 
     async def note_stop(self, stop: InterruptedStep) -> None:
-        request = pb.NoteStopRequest(recovery_id=stop.recovery_id, stop=stop_to_proto(stop))
+        request = journal_pb2.NoteStopRequest(recovery_id=stop.recovery_id, stop=stop_to_proto(stop))
         await _call(stop.recovery_id, self.records.NoteStop(request, timeout=_WRITE_TIMEOUT_S))
 
     async def get(self, recovery_id: str) -> Record:
-        request = pb.GetRecordRequest(recovery_id=recovery_id)
+        request = journal_pb2.GetRecordRequest(recovery_id=recovery_id)
         response = await _call(recovery_id, self.records.GetRecord(request, timeout=_WRITE_TIMEOUT_S))
         return record_from_proto(response.record)
 
     async def publish(
         self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str
     ) -> PublishedPrimary:
-        request = pb.PublishPrimaryRequest(
+        request = state_pb2.PublishPrimaryRequest(
             request_id=request_id,
             fencing_token=fencing_token,
             cluster_id=primary.cluster_id,
@@ -145,7 +152,7 @@ class ConsensusClient:
             recovery_id=recovery_id,
             replaced_epoch=0 if recovery_id else primary.epoch,
         )
-        response = await _call(recovery_id, self.registry.PublishPrimary(request, **_within()))
+        response = await _call(recovery_id, self.state.PublishPrimary(request, **_within()))
         return primary_from_proto(response.primary)
 
     async def begin_downtime(
@@ -170,24 +177,24 @@ class ConsensusClient:
 
     async def pin_server_key(self, node: str, instance: InstanceKey, fingerprint: str) -> None:
         """Pin the key of a server; raise `JournalRefused` if another one is pinned, or `JournalUnavailable`."""
-        request = registry_pb2.PinServerKeyRequest(
+        request = state_pb2.PinServerKeyRequest(
             request_id=str(uuid.uuid4()),
             owner=node or "recovery",
             instance=key_to_proto(instance),
             fingerprint=fingerprint,
             force=True,
         )
-        await _call("", self.registry.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
+        await _call("", self.state.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
 
     async def set_durability_state(self, node: str, state: registry_pb2.DurabilityState) -> None:
         """Store what is in force in a cluster; raise `JournalRefused` or `JournalUnavailable`."""
-        request = registry_pb2.SetDurabilityStateRequest(
+        request = state_pb2.SetDurabilityStateRequest(
             request_id=str(uuid.uuid4()), owner=node or "recovery", durability_state=state, force=True
         )
-        await _call("", self.registry.SetDurabilityState(request, timeout=_WRITE_TIMEOUT_S))
+        await _call("", self.state.SetDurabilityState(request, timeout=_WRITE_TIMEOUT_S))
 
     async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
-        request = pb.AcknowledgeRecoveriesRequest(owner=owner, comment=comment)
+        request = journal_pb2.AcknowledgeRecoveriesRequest(owner=owner, comment=comment)
         if which.recovery_id:
             request.recovery_id = which.recovery_id
         elif which.cluster_id:
@@ -199,26 +206,13 @@ class ConsensusClient:
         call = self.records.AcknowledgeRecoveries(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller())
         return (await _translating_errors(which.recovery_id, call)).count
 
-    async def set_policy(
-        self, request_id: str, policy: registry_pb2.Policy, expire_after: timedelta | None
-    ) -> registry_pb2.Policy:
-        request = registry_pb2.SetPolicyRequest(
-            request_id=request_id,
-            owner=policy.written.owner,
-            reason=policy.written.reason,
-            policy=policy,
-            expire_after=duration_to_proto(expire_after),
-        )
-        call = self.registry.SetPolicy(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller())
-        return (await _translating_errors(request_id, call)).policy
-
     async def acquire(self, session_id: str) -> LeaseState:
         """Acquire the lease for a session.
 
         Raises:
             LeaseRefused: Another session holds it, this member is not the leader, or there was no answer.
         """
-        request = pb.AcquireRequest(name=LEASE, session_id=session_id)
+        request = lease_pb2.AcquireRequest(name=LEASE, session_id=session_id)
         try:
             response = await self.leases.Acquire(request, timeout=_WRITE_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
@@ -230,7 +224,7 @@ class ConsensusClient:
         return self.leases.KeepAlive()
 
     async def release(self, session_id: str, fencing_token: int) -> None:
-        request = pb.ReleaseRequest(name=LEASE, session_id=session_id, fencing_token=fencing_token)
+        request = lease_pb2.ReleaseRequest(name=LEASE, session_id=session_id, fencing_token=fencing_token)
         try:
             await self.leases.Release(request, timeout=_WRITE_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
@@ -242,7 +236,7 @@ def checker(channel: grpc.Channel, session_id: str) -> Callable[[int, bool], Lea
 
     It blocks, and raises `RpcError`. Its second argument is whether this process is working.
     """
-    keep_alive = pb_grpc.LeaseServiceStub(channel).KeepAlive
+    keep_alive = lease_pb2_grpc.LeaseServiceStub(channel).KeepAlive
 
     def state(token: int, able: bool) -> LeaseState | None:
         call = keep_alive(
@@ -256,15 +250,17 @@ def checker(channel: grpc.Channel, session_id: str) -> Callable[[int, bool], Lea
     return state
 
 
-def keep_alive_message(session_id: str, *, able: bool, fencing_token: int = 0) -> pb.KeepAliveRequest:
+def keep_alive_message(session_id: str, *, able: bool, fencing_token: int = 0) -> lease_pb2.KeepAliveRequest:
     """Return a message that keeps the lease with a fencing token, or only says that this process is present (0)."""
-    return pb.KeepAliveRequest(name=LEASE, session_id=session_id, fencing_token=fencing_token, not_ready=not able)
+    return lease_pb2.KeepAliveRequest(
+        name=LEASE, session_id=session_id, fencing_token=fencing_token, not_ready=not able
+    )
 
 
-def lease_told(token: int, message: pb.KeepAliveResponse) -> LeaseState | None:
+def lease_told(token: int, message: lease_pb2.KeepAliveResponse) -> LeaseState | None:
     if message.state not in _HELD:
         return None
-    draining = message.state == pb.KeepAliveResponse.STATE_DRAINING
+    draining = message.state == lease_pb2.KeepAliveResponse.STATE_DRAINING
     return replace(lease_from_proto(token, message.validity), draining=draining)
 
 
@@ -319,15 +315,7 @@ def _as_ours(subject: str, remote: RemoteError) -> DomainError:
     match remote.reason:
         case "RECOVERY_UNKNOWN":
             return RecoveryUnknown(subject)
-        case "CONTRADICTION":
-            return PolicyContradiction(remote.message)
         case "INVALID_FIELD":
             return InvalidField(remote.metadata.get("field", ""), remote.metadata.get("problem", remote.message))
-        case "INSTANCE_UNKNOWN":
-            return InstanceUnknown(remote.metadata.get("instance", subject))
-        case "CLUSTER_UNKNOWN":
-            return ClusterUnknown(remote.metadata.get("cluster", subject))
-        case "REQUEST_ID_REUSED":
-            return RequestIdReused(subject)
         case _:
             return DependencyUnavailable("consensus", remote.message or remote.code.name)

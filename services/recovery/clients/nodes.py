@@ -19,7 +19,7 @@ from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.recovery.v1 import health_pb2, health_pb2_grpc
+from primacy.recovery.v1 import node_report_pb2, node_report_pb2_grpc
 
 from services.recovery.clients.consensus_client import LEASE
 from services.recovery.clients.feeds import Feeds
@@ -68,7 +68,7 @@ class GroupWatch:
         self._status: consensus_pb2.GetStatusResponse | None = None
         self._members: Sequence[consensus_pb2.Member] = ()
         """The other members, as last known."""
-        self._reports: dict[str, health_pb2.NodeReport | None] = {}
+        self._reports: dict[str, node_report_pb2.NodeReport | None] = {}
         self._problems = [group.service_down(node.name, "recovery")]
         self._lost_data_centers: Sequence[analysis_pb2.LostDataCenter] = ()
 
@@ -76,12 +76,12 @@ class GroupWatch:
         peers = {member.name: self._reports.get(member.name) for member in self._members}
         return group.GroupView(self.report(), self._status, peers, self._blindness(), self._lost_data_centers)
 
-    def report(self) -> health_pb2.NodeReport:
+    def report(self) -> node_report_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
         remedy = "check its address and account in the settings of recovery"
         # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.
         holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
-        return health_pb2.NodeReport(
+        return node_report_pb2.NodeReport(
             node=node.name,
             version=self._version,
             mode=self._settings.policy.value,
@@ -137,8 +137,8 @@ class GroupWatch:
     async def _read_report(self, member: consensus_pb2.Member) -> None:
         response = None
         if member.recovery_endpoint:
-            peer = health_pb2_grpc.HealthServiceStub(self._channel(member.recovery_endpoint))
-            response = await _or_none(peer.GetNodeReport(health_pb2.GetNodeReportRequest(), timeout=_CALL_S))
+            peer = node_report_pb2_grpc.NodeReportServiceStub(self._channel(member.recovery_endpoint))
+            response = await _or_none(peer.GetNodeReport(node_report_pb2.GetNodeReportRequest(), timeout=_CALL_S))
         self._reports[member.name] = None if response is None else response.report
 
     async def _check_node(self) -> None:

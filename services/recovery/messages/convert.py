@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import consensus_pb2, journal_pb2, lease_pb2, primary_pb2, registry_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
@@ -239,22 +239,22 @@ def standing_to_proto(standing: EffectiveState) -> policy_pb2.GetPolicyResponse:
 _LONGEST_STATEMENT: Final = 1_000
 """Maximum length of a statement in the journal."""
 _PHASES: Final = {
-    StepState.PLANNED: consensus_pb2.StepRecord.PHASE_INTENT,
-    StepState.RUNNING: consensus_pb2.StepRecord.PHASE_INTENT,
-    StepState.DONE: consensus_pb2.StepRecord.PHASE_DONE,
-    StepState.SKIPPED: consensus_pb2.StepRecord.PHASE_DONE,
-    StepState.FAILED: consensus_pb2.StepRecord.PHASE_FAILED,
-    StepState.UNKNOWN: consensus_pb2.StepRecord.PHASE_UNKNOWN,
+    StepState.PLANNED: journal_pb2.StepRecord.PHASE_INTENT,
+    StepState.RUNNING: journal_pb2.StepRecord.PHASE_INTENT,
+    StepState.DONE: journal_pb2.StepRecord.PHASE_DONE,
+    StepState.SKIPPED: journal_pb2.StepRecord.PHASE_DONE,
+    StepState.FAILED: journal_pb2.StepRecord.PHASE_FAILED,
+    StepState.UNKNOWN: journal_pb2.StepRecord.PHASE_UNKNOWN,
 }
 
 
-_interruption_from_proto = mapping(StoredInterruption, consensus_pb2.Stop)[1]
-_acknowledgement_from_proto = mapping(Acknowledgement, consensus_pb2.Acknowledgement, without=("log_index",))[1]
-_primary_from_proto = mapping(PublishedPrimary, consensus_pb2.Primary, without=("published_alias",))[1]
+_interruption_from_proto = mapping(StoredInterruption, journal_pb2.Stop)[1]
+_acknowledgement_from_proto = mapping(Acknowledgement, journal_pb2.Acknowledgement, without=("log_index",))[1]
+_primary_from_proto = mapping(PublishedPrimary, primary_pb2.Primary, without=("published_alias",))[1]
 
 
-def step_record_to_proto(step: Step) -> consensus_pb2.StepRecord:
-    return consensus_pb2.StepRecord(
+def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
+    return journal_pb2.StepRecord(
         number=step.number,
         phase=_PHASES[step.state],
         hold=duration_to_proto(step.hold),
@@ -263,7 +263,7 @@ def step_record_to_proto(step: Step) -> consensus_pb2.StepRecord:
     )
 
 
-def record_from_proto(message: consensus_pb2.RecoveryRecord) -> Record:
+def record_from_proto(message: journal_pb2.RecoveryRecord) -> Record:
     recovery = pb.Recovery.FromString(message.data)
     recovery.fencing_token = message.fencing_token
     stored_recovery = recovery_from_proto(
@@ -281,13 +281,13 @@ def record_from_proto(message: consensus_pb2.RecoveryRecord) -> Record:
     )
 
 
-def _acknowledgement(message: consensus_pb2.RecoveryRecord) -> Acknowledgement | None:
+def _acknowledgement(message: journal_pb2.RecoveryRecord) -> Acknowledgement | None:
     return _acknowledgement_from_proto(message.acknowledgement) if message.HasField("acknowledgement") else None
 
 
-def stop_to_proto(stop: InterruptedStep) -> consensus_pb2.Stop:
+def stop_to_proto(stop: InterruptedStep) -> journal_pb2.Stop:
     """Return an interruption as the journal's message; a long statement is shortened."""
-    return consensus_pb2.Stop(
+    return journal_pb2.Stop(
         fencing_token=stop.fencing_token,
         step=stop.step,
         statement=stop.statement.strip()[:_LONGEST_STATEMENT].rstrip(),
@@ -296,7 +296,7 @@ def stop_to_proto(stop: InterruptedStep) -> consensus_pb2.Stop:
     )
 
 
-def _step_from_record(message: consensus_pb2.StepRecord) -> Step:
+def _step_from_record(message: journal_pb2.StepRecord) -> Step:
     hold = duration_from_proto(message.hold) if message.HasField("hold") else None
     return step_from_proto(pb.Step.FromString(message.data), hold)
 
@@ -309,7 +309,7 @@ _STANDINGS: Final = {
 }
 
 
-def primary_from_proto(message: consensus_pb2.Primary) -> PublishedPrimary:
+def primary_from_proto(message: primary_pb2.Primary) -> PublishedPrimary:
     return replace(_primary_from_proto(message), alias=message.published_alias or message.alias)
 
 
@@ -320,7 +320,7 @@ def leadership_from_proto(message: consensus_pb2.WatchLeaderResponse) -> Consens
     )
 
 
-def lease_from_proto(token: int, message: consensus_pb2.LeaseValidity) -> LeaseState:
+def lease_from_proto(token: int, message: lease_pb2.LeaseValidity) -> LeaseState:
     return LeaseState(token, message.lease_seq, message.valid_until_boottime_ns, message.boot_id)
 
 

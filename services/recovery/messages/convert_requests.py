@@ -18,7 +18,6 @@ from services.recovery.core.gates.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoverySelection, Terms
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
-from services.shared.registry.items import Registry, Scope
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import duration_from_proto
 from services.shared.runtime.paging import Place
@@ -136,27 +135,6 @@ def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:
 
 def attempt_place(attempt: Attempt) -> Place:
     return -int(attempt.begin_time.timestamp() * 1e6), f"{attempt.instance} {attempt.what} {attempt.refusal}"
-
-
-def policy_from_request(request: policy_pb2.SetPolicyRequest) -> registry_pb2.Policy:
-    """Return the policy of a request, with the requester as author."""
-    scope = request.policy.WhichOneof("scope")
-    if scope is None:
-        raise InvalidField("policy", "is required, with all clusters, a cluster or an instance as its scope")
-    if scope == "instance":
-        key_from_request(request.policy.instance, "policy.instance")
-    policy = registry_pb2.Policy()
-    policy.CopyFrom(request.policy)
-    policy.ClearField("expire_time")
-    written = registry_pb2.Written(owner=_text(request.owner, "owner"), reason=_text(request.reason, "reason"))
-    policy.written.CopyFrom(written)
-    return policy
-
-
-def replaced_policy(registry: Registry, request: Message) -> registry_pb2.Policy | None:
-    if not isinstance(request, policy_pb2.SetPolicyRequest) or request.policy.WhichOneof("scope") is None:
-        return None
-    return registry.policies.get(Scope.of(request.policy))
 
 
 def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry_pb2.Written, RecoverySelection]:

@@ -8,11 +8,9 @@ Operators set policies and acknowledge recoveries through `OperatorActions`, for
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Mapping
-from copy import deepcopy
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
@@ -74,11 +72,6 @@ class Policies:
         if scope not in self._cache:
             self._cache[scope] = effective_policy(registry.policies, self._defaults, cluster_id, instance)
         return self._cache[scope]
-
-    def policy_with(self, stored: pb.Policy, cluster_id: str, instance: InstanceKey | None) -> Policy:
-        """Return the policy of a cluster or an instance, including one that was just set."""
-        policies = {**self._node_state.registry.policies, Scope.of(stored): stored}
-        return effective_policy(policies, self._defaults, cluster_id, instance)
 
     @property
     def brake(self) -> Brake:
@@ -218,17 +211,6 @@ class OperatorActions:
         """
         resolved = replace(which, cluster_id=self._node_state.cluster_of(which.cluster_id))
         return await self._consensus.acknowledge(owner, comment, resolved)
-
-    async def set_policy(
-        self, request_id: str, policy: pb.Policy, expire_after: timedelta | None
-    ) -> tuple[pb.Policy, Policy]:
-        """Set the policy of a scope; return it with the settings that are now effective there."""
-        requested = deepcopy(policy)
-        if policy.cluster_id:
-            requested.cluster_id = self._node_state.cluster_of(policy.cluster_id)
-        scope = Scope.of(requested)
-        stored = await self._consensus.set_policy(request_id or str(uuid.uuid4()), requested, expire_after)
-        return stored, self._policies.policy_with(stored, self._cluster_of(scope), scope.instance)
 
     def standing(self, cluster: str, instance: InstanceKey | None) -> EffectiveState:
         """Return the effective settings of a cluster (ID or exact alias) or an instance, else global ones."""

@@ -7,8 +7,8 @@ from contextlib import aclosing
 from datetime import timedelta
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
+from primacy.consensus.v1 import registry_pb2_grpc
 
 from services.shared.registry.items import Registry, changes_registry
 from services.shared.runtime.grpc_client import follow
@@ -19,7 +19,7 @@ class RegistryClient:
 
     def __init__(self, channel: grpc.aio.Channel, endpoint: str, longest_silence: timedelta) -> None:
         """Create a client on a channel, which the caller closes; a stream breaks after `longest_silence`."""
-        self._stub = consensus_pb2_grpc.RegistryServiceStub(channel)
+        self._stub = registry_pb2_grpc.RegistryServiceStub(channel)
         self._name = f"consensus at {endpoint}"
         self._silence = longest_silence
 

@@ -21,7 +21,8 @@ from typing import Any, Final, NoReturn
 import grpc
 from google.protobuf import json_format
 from primacy.consensus.v1 import audit_pb2 as pb
-from primacy.consensus.v1 import audit_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import state_pb2
+from primacy.consensus.v1 import state_pb2_grpc as pb_grpc
 
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.grpc_client import open_channel
@@ -149,7 +150,7 @@ _MAX_SENT: Final = 50
 _SEND_S: Final = 5.0
 """How long a service that stops waits for its last records."""
 
-Send = Callable[[pb.AddAuditRecordsRequest], Awaitable[Any]]
+Send = Callable[[state_pb2.AddAuditRecordsRequest], Awaitable[Any]]
 """Replicates records through consensus; raises `DomainError` or `AioRpcError`."""
 
 
@@ -225,7 +226,7 @@ class AuditTrail:
         batch = list(islice(self._pending, _MAX_SENT))
         try:
             async with asyncio.timeout(_SEND_S):
-                await self._send(pb.AddAuditRecordsRequest(records=batch))
+                await self._send(state_pb2.AddAuditRecordsRequest(records=batch))
         except Exception as error:  # noqa: BLE001  The next records must be sent whatever the error is.
             if _is_final(error):
                 self._lose(len(batch), str(error))
@@ -258,8 +259,8 @@ def _is_final(error: Exception) -> bool:
 def to_consensus(endpoint: str, settings: ServiceSettings) -> Send:
     """Return a function that sends records to the consensus service of this node; each call opens a channel."""
 
-    async def send(request: pb.AddAuditRecordsRequest) -> None:
+    async def send(request: state_pb2.AddAuditRecordsRequest) -> None:
         async with open_channel(endpoint, settings) as channel:
-            await pb_grpc.AuditServiceStub(channel).AddAuditRecords(request, timeout=_SEND_S)
+            await pb_grpc.StateServiceStub(channel).AddAuditRecords(request, timeout=_SEND_S)
 
     return send

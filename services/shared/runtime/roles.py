@@ -55,14 +55,14 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Discover DiscoverMany Refresh Forget ForgetCluster AcknowledgeRewind ClearNames",
     },
     "primacy.analysis.v1.AnalysisService": {
-        _V: "ListFindings WatchFindings ListChanges WatchVerdicts Explain Preflight",
+        _V: "ListFindings WatchFindings ListChanges Explain Preflight",
     },
     "primacy.recovery.v1.RecoveryService": {
         _V: "Plan GetRecovery ListRecoveries WatchRecovery ListBlockers ListAttempts GetPolicy GetEpoch",
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
-        _A: "StartRebuild SetPolicy",
+        _A: "StartRebuild",
     },
-    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth GetNodeReport"},
+    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
@@ -73,28 +73,35 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.consensus.v1.GroupService": {
         _V: "GetStatus WatchLeader GetGroupSettings",
         _A: "AddMember PromoteMember RemoveMember UpdateMember ReplaceMember CancelReplacement TransferLeadership "
-        "StepDown SetGroupSettings RaiseGroupVersion RejoinMember",
+        "SetGroupSettings RaiseGroupVersion RejoinMember",
     },
-    "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
+    "primacy.consensus.v1.PrimaryService": {_V: "GetPrimary WatchPrimary ListPrimaries WatchPrimaries"},
     "primacy.consensus.v1.RegistryService": {
-        _V: "GetPrimary ListPrimaries WatchPrimaries ListDowntimes ListMaintenances ListPromotionRules ListTags "
+        _V: "ListDowntimes ListMaintenances ListPromotionRules ListTags "
         "ListPools ListClusterNames ListPolicies ListSettings ListServerKeys ListDurabilityStates WatchRegistry",
         _O: "BeginDowntime EndDowntime BeginMaintenance EndMaintenance SetPromotionRule DeletePromotionRule SetTag "
         "DeleteTag SetPool DeletePool SetClusterName DeleteClusterName DeleteServerKey",
         _A: "SetPolicy DeletePolicy DeleteDurabilityState SetSetting DeleteSetting",
-        _N: "PublishPrimary PinServerKey SetDurabilityState",
     },
+    "primacy.consensus.v1.AuditService": {_V: "ListAuditRecords"},
+}
+_INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
+    "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
+    "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport"},
+    "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
+    "primacy.consensus.v1.StateService": {_N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords"},
     "primacy.consensus.v1.JournalService": {
         _V: "GetRecord ListRecords WatchRecords",
         _O: "AcknowledgeRecoveries",
         _N: "RegisterRecovery AdoptRecovery RecordStep CloseRecovery NoteStop",
     },
-    "primacy.consensus.v1.AuditService": {_V: "ListAuditRecords", _N: "AddAuditRecords"},
     "primacy.consensus.v1.RaftService": {_N: "Vote Append InstallSnapshot TimeoutNow Forward"},
 }
+INTERNAL_SERVICES: Final = frozenset(_INTERNAL_METHODS)
+"""Services that only primacy's own processes call. Each has a proto file that no public one imports."""
 REQUIRED: Final[Mapping[str, Role]] = {
     f"/{service}/{method}": role
-    for service, roles in _METHODS.items()
+    for service, roles in {**_METHODS, **_INTERNAL_METHODS}.items()
     for role, methods in roles.items()
     for method in methods.split()
 }

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import journal_pb2, registry_pb2
 
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto
@@ -35,7 +35,7 @@ class FakeRegistry:
 
     def __init__(self) -> None:
         self.messages: asyncio.Queue[registry_pb2.WatchRegistryResponse] = asyncio.Queue()
-        self.records: asyncio.Queue[consensus_pb2.WatchRecordsResponse] = asyncio.Queue()
+        self.records: asyncio.Queue[journal_pb2.WatchRecordsResponse] = asyncio.Queue()
         self.server = grpc.aio.server()
         self.port = self.server.add_insecure_port("127.0.0.1:0")
         handler = grpc.unary_stream_rpc_method_handler(
@@ -45,8 +45,8 @@ class FakeRegistry:
         )
         journal = grpc.unary_stream_rpc_method_handler(
             self.watch_records,
-            request_deserializer=consensus_pb2.WatchRecordsRequest.FromString,
-            response_serializer=consensus_pb2.WatchRecordsResponse.SerializeToString,
+            request_deserializer=journal_pb2.WatchRecordsRequest.FromString,
+            response_serializer=journal_pb2.WatchRecordsResponse.SerializeToString,
         )
         self.server.add_generic_rpc_handlers(
             (
@@ -65,10 +65,10 @@ class FakeRegistry:
             except TimeoutError:
                 yield registry_pb2.WatchRegistryResponse(complete=True)
 
-    async def watch_records(self, request: Any, context: Any) -> AsyncIterator[consensus_pb2.WatchRecordsResponse]:
+    async def watch_records(self, request: Any, context: Any) -> AsyncIterator[journal_pb2.WatchRecordsResponse]:
         """Stream; signs of life in between."""
         while True:
-            yield consensus_pb2.WatchRecordsResponse()
+            yield journal_pb2.WatchRecordsResponse()
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.5):
                     yield await self.records.get()

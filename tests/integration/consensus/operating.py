@@ -7,6 +7,7 @@ import time
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import primary_pb2, state_pb2
 
 from services.shared.runtime.status import parse_error
 from tests.support.consensus_group import Group, MemberProcess, acquire, new_id
@@ -64,7 +65,7 @@ class Writer:
                 try:
                     if not token:
                         token = (await acquire(member)).lease.fencing_token
-                    await member.registry.PublishPrimary(self._request(request_id, token), timeout=1)
+                    await member.state.PublishPrimary(self._request(request_id, token), timeout=1)
                 except grpc.aio.AioRpcError as error:
                     if parse_error(error).reason in ("STALE_FENCING_TOKEN", "NOT_LEADER", "LEASE_HELD"):
                         token = 0
@@ -75,8 +76,8 @@ class Writer:
                 request_id = new_id()
             await asyncio.sleep(_PAUSE_S)
 
-    def _request(self, request_id: str, token: int) -> pb.PublishPrimaryRequest:
-        request = pb.PublishPrimaryRequest(
+    def _request(self, request_id: str, token: int) -> state_pb2.PublishPrimaryRequest:
+        request = state_pb2.PublishPrimaryRequest(
             request_id=request_id, fencing_token=token, cluster_id=request_id, alias=request_id, server_uuid="u"
         )
         request.endpoint.host, request.endpoint.port = "db", 3306
@@ -103,9 +104,9 @@ class Writer:
 
 async def stored(member: MemberProcess) -> set[str]:
     found: set[str] = set()
-    request = pb.ListPrimariesRequest(page_size=1000)
+    request = primary_pb2.ListPrimariesRequest(page_size=1000)
     while True:
-        page = await member.registry.ListPrimaries(request, timeout=10)
+        page = await member.primary_service.ListPrimaries(request, timeout=10)
         found |= {primary.cluster_id for primary in page.primaries}
         if not page.next_page_token:
             return found

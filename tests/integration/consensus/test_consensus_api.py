@@ -13,8 +13,8 @@ import pytest
 from google.protobuf import duration_pb2
 from google.protobuf.message import Message
 from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
-from primacy.consensus.v1 import registry_pb2
+from primacy.consensus.v1 import journal_pb2, lease_pb2, primary_pb2, raft_pb2, registry_pb2, state_pb2
+from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 from primacy.topology.v1 import topology_pb2
 
 from services.consensus.core.state.journal import MAX_CLOSED
@@ -60,19 +60,21 @@ async def held_lease(group: Group) -> AsyncIterator[tuple[MemberProcess, int]]:
     finally:
         keeper.cancel()
         stream.cancel()
-        await leader.leases.Release(pb.ReleaseRequest(name=LEASE, session_id=session, fencing_token=token), timeout=5)
+        await leader.leases.Release(
+            lease_pb2.ReleaseRequest(name=LEASE, session_id=session, fencing_token=token), timeout=5
+        )
 
 
 async def _keep(stream: Any, session: str, token: int) -> None:
     while True:
-        await stream.write(pb.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
+        await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
         await asyncio.sleep(0.2)
 
 
 def publication(
     token: int, cluster_id: str, host: str, *, recovery_id: str = "", alias: str = ""
-) -> pb.PublishPrimaryRequest:
-    return pb.PublishPrimaryRequest(
+) -> state_pb2.PublishPrimaryRequest:
+    return state_pb2.PublishPrimaryRequest(
         request_id=new_id(),
         fencing_token=token,
         cluster_id=cluster_id,
@@ -83,9 +85,13 @@ def publication(
     )
 
 
-def step(recovery_id: str, token: int, number: int, phase: pb.StepRecord.Phase.ValueType) -> pb.RecordStepRequest:
-    return pb.RecordStepRequest(
-        recovery_id=recovery_id, fencing_token=token, step=pb.StepRecord(number=number, phase=phase, data=b"step")
+def step(
+    recovery_id: str, token: int, number: int, phase: journal_pb2.StepRecord.Phase.ValueType
+) -> journal_pb2.RecordStepRequest:
+    return journal_pb2.RecordStepRequest(
+        recovery_id=recovery_id,
+        fencing_token=token,
+        step=journal_pb2.StepRecord(number=number, phase=phase, data=b"step"),
     )
 
 
@@ -140,9 +146,9 @@ async def test_stranger_is_refused_before_any_message(group: Group, change: dict
     facts: dict[str, Any] = {"protocol_min": 1, "protocol_max": 1, "member_id": 2, "to_member_id": 1, **change}
     async with open_channel(f"127.0.0.1:{member.raft_port}") as channel:
         stub = pb_grpc.RaftServiceStub(channel)
-        vote = await refusal(stub.Vote(pb.VoteRequest(hello=pb.Hello(**facts), term=99), timeout=2))
+        vote = await refusal(stub.Vote(raft_pb2.VoteRequest(hello=raft_pb2.Hello(**facts), term=99), timeout=2))
         stream = stub.Append()
-        await stream.write(pb.AppendRequest(hello=pb.Hello(**facts)))
+        await stream.write(raft_pb2.AppendRequest(hello=raft_pb2.Hello(**facts)))
         append = await refusal(read(stream))
     assert vote.reason == append.reason == "PEER_REFUSED"
     if "group_id" in change or "protocol_min" in change:
@@ -170,7 +176,7 @@ async def test_follower_names_the_leader_and_its_services(group: Group) -> None:
         for call in (
             acquire(follower),
             register(follower, 1, forward=False),
-            follower.leases.Check(pb.CheckRequest(name="x", fencing_token=1)),
+            follower.leases.Check(lease_pb2.CheckRequest(name="x", fencing_token=1)),
         ):
             refused = await refusal(call)
             assert refused.code is grpc.StatusCode.FAILED_PRECONDITION
@@ -184,9 +190,11 @@ async def test_follower_names_the_leader_and_its_services(group: Group) -> None:
 
 async def test_check_tells_the_newest_token_from_older_ones(group: Group) -> None:
     async with held_lease(group) as (leader, token):
-        good = await leader.leases.Check(pb.CheckRequest(name=LEASE, fencing_token=token), timeout=5)
+        good = await leader.leases.Check(lease_pb2.CheckRequest(name=LEASE, fencing_token=token), timeout=5)
         assert 0 < good.validity.valid_for.ToMilliseconds() <= 300
-        stale = await refusal(leader.leases.Check(pb.CheckRequest(name=LEASE, fencing_token=token - 1), timeout=5))
+        stale = await refusal(
+            leader.leases.Check(lease_pb2.CheckRequest(name=LEASE, fencing_token=token - 1), timeout=5)
+        )
         assert stale.code is grpc.StatusCode.ABORTED
         assert stale.reason == "STALE_FENCING_TOKEN"
         assert stale.metadata == {"newest": str(token), "offered": str(token - 1)}
@@ -197,17 +205,19 @@ async def test_kept_lease_is_extended_at_each_round_and_lost_at_release(group: G
     session = new_id()
     token = (await acquire(leader, session)).lease.fencing_token
     stream = leader.leases.KeepAlive()
-    await stream.write(pb.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
+    await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
     pushes = [await read(stream) for _ in range(4)]
     ends = [push.validity.valid_until_boottime_ns for push in pushes]
-    assert all(push.state == pb.KeepAliveResponse.STATE_LIVE for push in pushes)
+    assert all(push.state == lease_pb2.KeepAliveResponse.STATE_LIVE for push in pushes)
     assert ends == sorted(set(ends))
     assert len({push.validity.lease_seq for push in pushes}) == 1
 
-    await leader.leases.Release(pb.ReleaseRequest(name=LEASE, session_id=session, fencing_token=token), timeout=5)
+    await leader.leases.Release(
+        lease_pb2.ReleaseRequest(name=LEASE, session_id=session, fencing_token=token), timeout=5
+    )
 
     async def lost() -> bool:
-        return bool((await read(stream)).state == pb.KeepAliveResponse.STATE_LOST)
+        return bool((await read(stream)).state == lease_pb2.KeepAliveResponse.STATE_LOST)
 
     await eventually(lost, within=2)
 
@@ -218,7 +228,7 @@ async def test_session_that_is_not_heard_loses_its_lease(group: Group, broken: b
     session = new_id()
     token = (await acquire(leader, session)).lease.fencing_token
     stream = leader.leases.KeepAlive()
-    await stream.write(pb.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
+    await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
     await read(stream)
     if broken:
         stream.cancel()
@@ -226,7 +236,9 @@ async def test_session_that_is_not_heard_loses_its_lease(group: Group, broken: b
     async def granted_to_another() -> int:
         other = new_id()
         newer = (await acquire(leader, other)).lease.fencing_token
-        await leader.leases.Release(pb.ReleaseRequest(name=LEASE, session_id=other, fencing_token=newer), timeout=5)
+        await leader.leases.Release(
+            lease_pb2.ReleaseRequest(name=LEASE, session_id=other, fencing_token=newer), timeout=5
+        )
         return newer
 
     newer = await eventually(granted_to_another, within=5, retry_on=grpc.aio.AioRpcError)
@@ -237,7 +249,7 @@ async def test_session_that_is_not_heard_loses_its_lease(group: Group, broken: b
 async def test_token_of_another_session_keeps_nothing_alive(group: Group) -> None:
     async with held_lease(group) as (leader, token):
         stream = leader.leases.KeepAlive()
-        await stream.write(pb.KeepAliveRequest(name=LEASE, session_id=new_id(), fencing_token=token))
+        await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=new_id(), fencing_token=token))
         assert (await refusal(read(stream))).reason == "STALE_FENCING_TOKEN"
 
 
@@ -247,22 +259,22 @@ async def test_token_of_another_session_keeps_nothing_alive(group: Group) -> Non
 async def test_recovery_from_registration_to_close(group: Group) -> None:
     async with held_lease(group) as (leader, token):
         record = await register(leader, token)
-        for phase in (pb.StepRecord.PHASE_INTENT, pb.StepRecord.PHASE_DONE):
+        for phase in (journal_pb2.StepRecord.PHASE_INTENT, journal_pb2.StepRecord.PHASE_DONE):
             written = await leader.journal.RecordStep(step(record.recovery_id, token, 1, phase), timeout=5)
         assert written.step_count == 1
-        closing = pb.CloseRecoveryRequest(
+        closing = journal_pb2.CloseRecoveryRequest(
             recovery_id=record.recovery_id, fencing_token=token, data=b"ended", successful=True
         )
         closed = (await leader.journal.CloseRecovery(closing, timeout=5)).record
         assert (closed.open, closed.data) == (False, b"ended")
         assert [(each.number, each.phase, each.data) for each in closed.steps] == [
-            (1, pb.StepRecord.PHASE_DONE, b"step")
+            (1, journal_pb2.StepRecord.PHASE_DONE, b"step")
         ]
         assert closed.steps[0].HasField("end_time")
         for member in group.members:
 
             async def replicated(member: MemberProcess = member) -> bool:
-                request = pb.GetRecordRequest(recovery_id=record.recovery_id)
+                request = journal_pb2.GetRecordRequest(recovery_id=record.recovery_id)
                 return (await member.journal.GetRecord(request, timeout=5)).record == closed
 
             await eventually(replicated, within=5, retry_on=grpc.aio.AioRpcError)
@@ -270,17 +282,21 @@ async def test_recovery_from_registration_to_close(group: Group) -> None:
 
 async def test_first_steps_come_with_the_registration(group: Group) -> None:
     async with held_lease(group) as (leader, token):
-        request = pb.RegisterRecoveryRequest(
+        request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=new_id(),
             fencing_token=token,
             cluster_id=new_id(),
             failed_instance="db1:3306",
-            steps=[pb.StepRecord(number=1, phase=pb.StepRecord.PHASE_INTENT, hold=duration_pb2.Duration(seconds=2))],
+            steps=[
+                journal_pb2.StepRecord(
+                    number=1, phase=journal_pb2.StepRecord.PHASE_INTENT, hold=duration_pb2.Duration(seconds=2)
+                )
+            ],
         )
         record = (await leader.journal.RegisterRecovery(request, timeout=5)).record
         assert [each.hold.seconds for each in record.steps] == [2]
-        further = step(record.recovery_id, token, 1, pb.StepRecord.PHASE_DONE)
-        further.more_steps.add(number=2, phase=pb.StepRecord.PHASE_INTENT)
+        further = step(record.recovery_id, token, 1, journal_pb2.StepRecord.PHASE_DONE)
+        further.more_steps.add(number=2, phase=journal_pb2.StepRecord.PHASE_INTENT)
         assert (await leader.journal.RecordStep(further, timeout=5)).step_count == 2
 
 
@@ -298,9 +314,9 @@ async def test_second_recovery_of_a_cluster_learns_who_has_it(group: Group) -> N
 async def test_recent_success_blocks_and_says_until_when(group: Group) -> None:
     async with held_lease(group) as (leader, token):
         record = await register(leader, token)
-        closing = pb.CloseRecoveryRequest(recovery_id=record.recovery_id, fencing_token=token, successful=True)
+        closing = journal_pb2.CloseRecoveryRequest(recovery_id=record.recovery_id, fencing_token=token, successful=True)
         await leader.journal.CloseRecovery(closing, timeout=5)
-        request = pb.RegisterRecoveryRequest(
+        request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=new_id(),
             fencing_token=token,
             cluster_id=record.cluster_id,
@@ -318,35 +334,43 @@ async def test_newer_holder_adopts_and_the_older_token_is_void(group: Group) -> 
         record = await register(leader, token)
     async with held_lease(group) as (leader, newer):
         stale = await refusal(
-            leader.journal.RecordStep(step(record.recovery_id, token, 1, pb.StepRecord.PHASE_INTENT), timeout=5)
+            leader.journal.RecordStep(
+                step(record.recovery_id, token, 1, journal_pb2.StepRecord.PHASE_INTENT), timeout=5
+            )
         )
         assert stale.reason == "STALE_FENCING_TOKEN"
         early = await refusal(
-            leader.journal.RecordStep(step(record.recovery_id, newer, 1, pb.StepRecord.PHASE_INTENT), timeout=5)
+            leader.journal.RecordStep(
+                step(record.recovery_id, newer, 1, journal_pb2.StepRecord.PHASE_INTENT), timeout=5
+            )
         )
         assert early.reason == "STALE_FENCING_TOKEN"
-        adoption = pb.AdoptRecoveryRequest(recovery_id=record.recovery_id, fencing_token=newer)
+        adoption = journal_pb2.AdoptRecoveryRequest(recovery_id=record.recovery_id, fencing_token=newer)
         adopted = (await leader.journal.AdoptRecovery(adoption, timeout=5)).record
         assert adopted.fencing_token == newer
-        await leader.journal.RecordStep(step(record.recovery_id, newer, 1, pb.StepRecord.PHASE_INTENT), timeout=5)
+        await leader.journal.RecordStep(
+            step(record.recovery_id, newer, 1, journal_pb2.StepRecord.PHASE_INTENT), timeout=5
+        )
 
 
 async def test_records_are_listed_in_pages_newest_first(group: Group) -> None:
     async with held_lease(group) as (leader, token):
         made = [(await register(leader, token)).recovery_id for _ in range(3)]
         listed: list[str] = []
-        request = pb.ListRecordsRequest(page_size=1, only_open=True)
+        request = journal_pb2.ListRecordsRequest(page_size=1, only_open=True)
         while len(listed) < 3:
             page = await leader.journal.ListRecords(request, timeout=5)
             listed += [record.recovery_id for record in page.records if record.recovery_id in made]
             request.page_token = page.next_page_token
         times = [
-            (await leader.journal.GetRecord(pb.GetRecordRequest(recovery_id=each))).record.register_time
+            (await leader.journal.GetRecord(journal_pb2.GetRecordRequest(recovery_id=each))).record.register_time
             for each in listed
         ]
         assert set(listed) == set(made)
         assert [time.ToMicroseconds() for time in times] == sorted((t.ToMicroseconds() for t in times), reverse=True)
-        broken = await refusal(leader.journal.ListRecords(pb.ListRecordsRequest(page_token="bm9uZQ=="), timeout=5))
+        broken = await refusal(
+            leader.journal.ListRecords(journal_pb2.ListRecordsRequest(page_token="bm9uZQ=="), timeout=5)
+        )
         assert broken.metadata["field"] == "page_token"
 
 
@@ -355,16 +379,20 @@ async def test_follower_streams_records_whole(group: Group) -> None:
         follower = group.others(leader)[0]
         before = await register(leader, token)
 
-        async def known() -> pb.GetRecordResponse:
-            return await follower.journal.GetRecord(pb.GetRecordRequest(recovery_id=before.recovery_id), timeout=5)
+        async def known() -> journal_pb2.GetRecordResponse:
+            return await follower.journal.GetRecord(
+                journal_pb2.GetRecordRequest(recovery_id=before.recovery_id), timeout=5
+            )
 
         await eventually(known, within=5, retry_on=grpc.aio.AioRpcError)
-        stream = follower.journal.WatchRecords(pb.WatchRecordsRequest())
+        stream = follower.journal.WatchRecords(journal_pb2.WatchRecordsRequest())
         first = await read(stream)
         assert before.recovery_id in {record.recovery_id for record in first.changed}
-        closed = follower.journal.WatchRecords(pb.WatchRecordsRequest(only_closed=True))
+        closed = follower.journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True))
         assert before.recovery_id not in {record.recovery_id for record in (await read(closed)).changed}
-        await leader.journal.RecordStep(step(before.recovery_id, token, 1, pb.StepRecord.PHASE_INTENT), timeout=5)
+        await leader.journal.RecordStep(
+            step(before.recovery_id, token, 1, journal_pb2.StepRecord.PHASE_INTENT), timeout=5
+        )
 
         async def changed() -> bool:
             update = await read(stream)
@@ -372,7 +400,7 @@ async def test_follower_streams_records_whole(group: Group) -> None:
 
         await eventually(changed, within=5)
         stream.cancel()
-        closing = pb.CloseRecoveryRequest(recovery_id=before.recovery_id, fencing_token=token, data=b"ended")
+        closing = journal_pb2.CloseRecoveryRequest(recovery_id=before.recovery_id, fencing_token=token, data=b"ended")
         await leader.journal.CloseRecovery(closing, timeout=5)
 
         async def told_as_closed() -> bool:
@@ -388,47 +416,49 @@ async def test_follower_streams_records_whole(group: Group) -> None:
 async def test_epoch_grows_with_each_recovery(group: Group) -> None:
     cluster_id = new_id()
     async with held_lease(group) as (leader, token):
-        found = (await leader.registry.PublishPrimary(publication(token, cluster_id, "db1"), timeout=5)).primary
-        again = (await leader.registry.PublishPrimary(publication(token, cluster_id, "db9"), timeout=5)).primary
+        found = (await leader.state.PublishPrimary(publication(token, cluster_id, "db1"), timeout=5)).primary
+        again = (await leader.state.PublishPrimary(publication(token, cluster_id, "db9"), timeout=5)).primary
         request = publication(token, cluster_id, "db2", recovery_id=new_id())
-        made = (await leader.registry.PublishPrimary(request, timeout=5)).primary
-        repeated = (await leader.registry.PublishPrimary(request, timeout=5)).primary
+        made = (await leader.state.PublishPrimary(request, timeout=5)).primary
+        repeated = (await leader.state.PublishPrimary(request, timeout=5)).primary
         assert (found.epoch, found.endpoint.host) == (1, "db1")
         assert again == found
         assert (made.epoch, made.endpoint.host, made.former[0].endpoint.host) == (2, "db2", "db1")
         assert repeated == made
         request.endpoint.host = "db3"
-        reused = await refusal(leader.registry.PublishPrimary(request, timeout=5))
+        reused = await refusal(leader.state.PublishPrimary(request, timeout=5))
         assert reused.reason == "REQUEST_ID_REUSED"
 
 
 async def test_primary_is_found_by_id_and_alias_on_any_member(group: Group) -> None:
     cluster_id = new_id()
     async with held_lease(group) as (leader, token):
-        await leader.registry.PublishPrimary(
-            publication(token, cluster_id, "db1", alias=f"shop-{cluster_id}"), timeout=5
-        )
-        newest = pb.GetPrimaryRequest(cluster=cluster_id, consistency=pb.CONSISTENCY_LINEARIZABLE)
-        assert (await leader.registry.GetPrimary(newest, timeout=5)).primary.epoch == 1
+        await leader.state.PublishPrimary(publication(token, cluster_id, "db1", alias=f"shop-{cluster_id}"), timeout=5)
+        newest = primary_pb2.GetPrimaryRequest(cluster=cluster_id)
+        assert (await leader.primary_service.GetPrimary(newest, timeout=5)).primary.epoch == 1
         for follower in group.others(leader):
-            assert (await follower.registry.GetPrimary(newest, timeout=5)).primary.epoch == 1
+            assert (await follower.primary_service.GetPrimary(newest, timeout=5)).primary.epoch == 1
 
-            async def found(member: MemberProcess = follower) -> pb.GetPrimaryResponse:
-                return await member.registry.GetPrimary(pb.GetPrimaryRequest(cluster=f"shop-{cluster_id}"), timeout=5)
+            async def found(member: MemberProcess = follower) -> primary_pb2.GetPrimaryResponse:
+                return await member.primary_service.GetPrimary(
+                    primary_pb2.GetPrimaryRequest(cluster=f"shop-{cluster_id}", allow_stale=True), timeout=5
+                )
 
             response = await eventually(found, within=5, retry_on=grpc.aio.AioRpcError)
             assert response.primary.cluster_id == cluster_id
             assert response.staleness.ToMilliseconds() < 1_000
-        unknown = await refusal(leader.registry.GetPrimary(pb.GetPrimaryRequest(cluster="nobody"), timeout=5))
+        unknown = await refusal(
+            leader.primary_service.GetPrimary(primary_pb2.GetPrimaryRequest(cluster="nobody"), timeout=5)
+        )
         assert (unknown.code, unknown.reason) == (grpc.StatusCode.NOT_FOUND, "CLUSTER_UNKNOWN")
 
 
 async def test_follower_streams_the_directory(group: Group) -> None:
     cluster_id = new_id()
     async with held_lease(group) as (leader, token):
-        stream = group.others(leader)[0].registry.WatchPrimaries(pb.WatchPrimariesRequest())
+        stream = group.others(leader)[0].primary_service.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         await read(stream)
-        await leader.registry.PublishPrimary(publication(token, cluster_id, "db1"), timeout=5)
+        await leader.state.PublishPrimary(publication(token, cluster_id, "db1"), timeout=5)
 
         async def told() -> bool:
             return cluster_id in {primary.cluster_id for primary in (await read(stream)).changed}
@@ -446,8 +476,8 @@ async def test_follower_streams_the_directory(group: Group) -> None:
 async def test_primary_is_told_under_the_name_that_its_cluster_was_given(group: Group) -> None:
     cluster_id, name = new_id(), f"named-{new_id()}"
     async with held_lease(group) as (leader, token):
-        await leader.registry.PublishPrimary(publication(token, cluster_id, "db1", alias="db1:3306"), timeout=5)
-        stream = leader.registry.WatchPrimaries(pb.WatchPrimariesRequest())
+        await leader.state.PublishPrimary(publication(token, cluster_id, "db1", alias="db1:3306"), timeout=5)
+        stream = leader.primary_service.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         await read(stream)
         naming = registry_pb2.SetClusterNameRequest(request_id=new_id(), owner="ada", cluster_id=cluster_id, alias=name)
         await leader.registry.SetClusterName(naming, timeout=5)
@@ -457,8 +487,12 @@ async def test_primary_is_told_under_the_name_that_its_cluster_was_given(group: 
             return [(each.alias, each.published_alias) for each in changed] == [(name, "db1:3306")]
 
         await eventually(told, within=5)
-        assert (await leader.registry.GetPrimary(pb.GetPrimaryRequest(cluster=name), timeout=5)).primary.alias == name
-        listed = (await leader.registry.ListPrimaries(pb.ListPrimariesRequest(page_size=1000), timeout=5)).primaries
+        assert (
+            await leader.primary_service.GetPrimary(primary_pb2.GetPrimaryRequest(cluster=name), timeout=5)
+        ).primary.alias == name
+        listed = (
+            await leader.primary_service.ListPrimaries(primary_pb2.ListPrimariesRequest(page_size=1000), timeout=5)
+        ).primaries
         assert name in {each.alias for each in listed}
 
         forgetting = registry_pb2.DeleteClusterNameRequest(request_id=new_id(), owner="ada", cluster_id=cluster_id)
@@ -474,9 +508,11 @@ async def test_primary_is_told_under_the_name_that_its_cluster_was_given(group: 
 async def test_primaries_are_listed_in_pages_by_alias(group: Group) -> None:
     async with held_lease(group) as (leader, token):
         for alias in ("b", "a"):
-            await leader.registry.PublishPrimary(publication(token, new_id(), "db1", alias=alias), timeout=5)
-        first = await leader.registry.ListPrimaries(pb.ListPrimariesRequest(page_size=1), timeout=5)
-        rest = await leader.registry.ListPrimaries(pb.ListPrimariesRequest(page_token=first.next_page_token), timeout=5)
+            await leader.state.PublishPrimary(publication(token, new_id(), "db1", alias=alias), timeout=5)
+        first = await leader.primary_service.ListPrimaries(primary_pb2.ListPrimariesRequest(page_size=1), timeout=5)
+        rest = await leader.primary_service.ListPrimaries(
+            primary_pb2.ListPrimariesRequest(page_token=first.next_page_token), timeout=5
+        )
         aliases = [primary.alias for primary in (*first.primaries, *rest.primaries)]
         assert aliases == sorted(aliases)
         assert rest.next_page_token == ""
@@ -495,27 +531,27 @@ GOOD_ID = "6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11"
 @pytest.mark.parametrize(
     ("method", "request_", "field"),
     [
-        pytest.param(call("leases", "Acquire"), pb.AcquireRequest(session_id=GOOD_ID), "name", id="no-name"),
-        pytest.param(call("leases", "Acquire"), pb.AcquireRequest(name=" x"), "name", id="padded"),
+        pytest.param(call("leases", "Acquire"), lease_pb2.AcquireRequest(session_id=GOOD_ID), "name", id="no-name"),
+        pytest.param(call("leases", "Acquire"), lease_pb2.AcquireRequest(name=" x"), "name", id="padded"),
         pytest.param(
-            call("leases", "Acquire"), pb.AcquireRequest(name="x", session_id="me"), "session_id", id="session"
+            call("leases", "Acquire"), lease_pb2.AcquireRequest(name="x", session_id="me"), "session_id", id="session"
         ),
-        pytest.param(call("leases", "Check"), pb.CheckRequest(name="x"), "fencing_token", id="no-token"),
+        pytest.param(call("leases", "Check"), lease_pb2.CheckRequest(name="x"), "fencing_token", id="no-token"),
         pytest.param(
             call("journal", "RegisterRecovery"),
-            pb.RegisterRecoveryRequest(recovery_id="r1", fencing_token=1),
+            journal_pb2.RegisterRecoveryRequest(recovery_id="r1", fencing_token=1),
             "recovery_id",
             id="recovery-id",
         ),
         pytest.param(
             call("journal", "RegisterRecovery"),
-            pb.RegisterRecoveryRequest(recovery_id=GOOD_ID, fencing_token=1, cluster_id="c"),
+            journal_pb2.RegisterRecoveryRequest(recovery_id=GOOD_ID, fencing_token=1, cluster_id="c"),
             "cluster_id",
             id="cluster-id",
         ),
         pytest.param(
             call("journal", "RegisterRecovery"),
-            pb.RegisterRecoveryRequest(
+            journal_pb2.RegisterRecoveryRequest(
                 recovery_id=GOOD_ID, fencing_token=1, cluster_id=GOOD_ID, failed_instance="d" * 256
             ),
             "failed_instance",
@@ -523,48 +559,48 @@ GOOD_ID = "6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11"
         ),
         pytest.param(
             call("journal", "RecordStep"),
-            pb.RecordStepRequest(recovery_id=GOOD_ID, fencing_token=1),
+            journal_pb2.RecordStepRequest(recovery_id=GOOD_ID, fencing_token=1),
             "step.number",
             id="no-step",
         ),
         pytest.param(
             call("journal", "RecordStep"),
-            pb.RecordStepRequest(recovery_id=GOOD_ID, fencing_token=1, step=pb.StepRecord(number=1)),
+            journal_pb2.RecordStepRequest(recovery_id=GOOD_ID, fencing_token=1, step=journal_pb2.StepRecord(number=1)),
             "step.phase",
             id="no-phase",
         ),
         pytest.param(
             call("journal", "RecordStep"),
-            pb.RecordStepRequest(
+            journal_pb2.RecordStepRequest(
                 recovery_id=GOOD_ID,
                 fencing_token=1,
-                step=pb.StepRecord(number=1, phase=pb.StepRecord.PHASE_INTENT),
-                more_steps=[pb.StepRecord(number=1, phase=pb.StepRecord.PHASE_DONE)],
+                step=journal_pb2.StepRecord(number=1, phase=journal_pb2.StepRecord.PHASE_INTENT),
+                more_steps=[journal_pb2.StepRecord(number=1, phase=journal_pb2.StepRecord.PHASE_DONE)],
             ),
             "more_steps.number",
             id="same-step-twice",
         ),
         pytest.param(
             call("journal", "CloseRecovery"),
-            pb.CloseRecoveryRequest(recovery_id=GOOD_ID, fencing_token=1, data=bytes(300_000)),
+            journal_pb2.CloseRecoveryRequest(recovery_id=GOOD_ID, fencing_token=1, data=bytes(300_000)),
             "data",
             id="too-much-data",
         ),
         pytest.param(
-            call("journal", "GetRecord"), pb.GetRecordRequest(recovery_id="x"), "recovery_id", id="get-record"
+            call("journal", "GetRecord"), journal_pb2.GetRecordRequest(recovery_id="x"), "recovery_id", id="get-record"
         ),
         pytest.param(
-            call("journal", "ListRecords"), pb.ListRecordsRequest(page_size=1_001), "page_size", id="page-size"
+            call("journal", "ListRecords"), journal_pb2.ListRecordsRequest(page_size=1_001), "page_size", id="page-size"
         ),
         pytest.param(
-            call("registry", "PublishPrimary"),
-            pb.PublishPrimaryRequest(request_id=GOOD_ID, fencing_token=1, cluster_id=GOOD_ID),
+            call("state", "PublishPrimary"),
+            state_pb2.PublishPrimaryRequest(request_id=GOOD_ID, fencing_token=1, cluster_id=GOOD_ID),
             "endpoint.host",
             id="no-host",
         ),
         pytest.param(
-            call("registry", "PublishPrimary"),
-            pb.PublishPrimaryRequest(endpoint=topology_pb2.Endpoint(host="db1")),
+            call("state", "PublishPrimary"),
+            state_pb2.PublishPrimaryRequest(endpoint=topology_pb2.Endpoint(host="db1")),
             "request_id",
             id="request-id",
         ),
@@ -581,11 +617,11 @@ async def test_malformed_field_is_named(
 
 async def test_unknown_recovery_is_told_as_such(group: Group) -> None:
     for member in group.members:
-        refused = await refusal(member.journal.GetRecord(pb.GetRecordRequest(recovery_id=new_id()), timeout=5))
+        refused = await refusal(member.journal.GetRecord(journal_pb2.GetRecordRequest(recovery_id=new_id()), timeout=5))
         assert (refused.code, refused.reason) == (grpc.StatusCode.NOT_FOUND, "RECOVERY_UNKNOWN")
     async with held_lease(group) as (leader, token):
         unknown = await refusal(
-            leader.journal.RecordStep(step(new_id(), token, 1, pb.StepRecord.PHASE_INTENT), timeout=5)
+            leader.journal.RecordStep(step(new_id(), token, 1, journal_pb2.StepRecord.PHASE_INTENT), timeout=5)
         )
         assert unknown.reason == "RECOVERY_UNKNOWN"
 
@@ -597,12 +633,12 @@ async def test_stream_of_records_reports_those_that_the_journal_has_dropped(tmp_
 
             async def add_closed() -> str:
                 recovery_id = (await register(leader, token)).recovery_id
-                closing = pb.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
+                closing = journal_pb2.CloseRecoveryRequest(recovery_id=recovery_id, fencing_token=token, data=b"ended")
                 await leader.journal.CloseRecovery(closing, timeout=10)
                 return recovery_id
 
             oldest = await add_closed()
-            stream = leader.journal.WatchRecords(pb.WatchRecordsRequest(only_closed=True), timeout=100)
+            stream = leader.journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True), timeout=100)
             await read(stream)
             for _ in range(MAX_CLOSED // 20 + 1):
                 await asyncio.gather(*(add_closed() for _ in range(20)))

@@ -13,8 +13,8 @@ from pathlib import Path
 import grpc
 import pytest
 from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
+from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.topology.v1.topology_pb2 import Endpoint
 
 from services.ctl.nodes import NodeAddress, Service

@@ -10,8 +10,8 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import raft_pb2 as pb
+from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.shared.runtime.status import parse_error
 from tests.fuzz.attacks import OVERSIZE

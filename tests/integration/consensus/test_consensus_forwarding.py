@@ -7,7 +7,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import primary_pb2, state_pb2
 
 from services.shared.runtime.status import parse_error
 from tests.support.consensus_group import Group, acquire, consensus_group, new_id, register
@@ -24,8 +24,8 @@ async def group(tmp_path: Path) -> AsyncIterator[Group]:
         yield made
 
 
-def publication(token: int, cluster_id: str) -> pb.PublishPrimaryRequest:
-    request = pb.PublishPrimaryRequest(
+def publication(token: int, cluster_id: str) -> state_pb2.PublishPrimaryRequest:
+    request = state_pb2.PublishPrimaryRequest(
         request_id=new_id(), fencing_token=token, cluster_id=cluster_id, alias=f"shop-{cluster_id}"
     )
     request.endpoint.host, request.endpoint.port = "db1", 3306
@@ -38,9 +38,9 @@ async def test_write_on_a_follower_shows_in_the_next_newest_read_of_another(grou
     one, other = group.others(leader)
     for _ in range(10):
         cluster_id = new_id()
-        await one.registry.PublishPrimary(publication(token, cluster_id), timeout=5)
-        newest = pb.GetPrimaryRequest(cluster=cluster_id, consistency=pb.CONSISTENCY_LINEARIZABLE)
-        assert (await other.registry.GetPrimary(newest, timeout=5)).primary.epoch == 1
+        await one.state.PublishPrimary(publication(token, cluster_id), timeout=5)
+        newest = primary_pb2.GetPrimaryRequest(cluster=cluster_id)
+        assert (await other.primary_service.GetPrimary(newest, timeout=5)).primary.epoch == 1
 
 
 async def test_refusal_of_the_leader_reaches_the_callers_of_followers(group: Group) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from services.shared.runtime.status import parse_error
 from tests.support.consensus_group import LEASE, acquire, consensus_group, new_id, read, register
@@ -21,7 +21,9 @@ async def test_three_members_commit_and_survive_the_leaders_death(tmp_path: Path
 
         leader.kill()
         successor = await group.leader(among=group.others(leader))
-        found = await successor.journal.GetRecord(pb.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5)
+        found = await successor.journal.GetRecord(
+            journal_pb2.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5
+        )
 
         assert found.record == recovery
         newer = (await acquire(successor)).lease.fencing_token
@@ -43,7 +45,9 @@ async def test_restart_of_all_keeps_the_state(tmp_path: Path) -> None:
 
         await group.start()
         for member in group.members:
-            found = await member.journal.GetRecord(pb.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5)
+            found = await member.journal.GetRecord(
+                journal_pb2.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5
+            )
             assert found.record == recovery
 
 
@@ -60,22 +64,22 @@ async def test_isolated_leader_loses_its_lease_and_refuses(tmp_path: Path) -> No
         session = new_id()
         token = (await acquire(leader, session)).lease.fencing_token
         stream = leader.leases.KeepAlive()
-        await stream.write(pb.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
-        assert (await read(stream)).state == pb.KeepAliveResponse.STATE_LIVE
+        await stream.write(lease_pb2.KeepAliveRequest(name=LEASE, session_id=session, fencing_token=token))
+        assert (await read(stream)).state == lease_pb2.KeepAliveResponse.STATE_LIVE
 
         await group.isolate(leader)
         successor = await group.leader(among=group.others(leader))
         newer = (await acquire(successor)).lease.fencing_token
 
         async def lost() -> bool:
-            return bool((await read(stream)).state == pb.KeepAliveResponse.STATE_LOST)
+            return bool((await read(stream)).state == lease_pb2.KeepAliveResponse.STATE_LOST)
 
         await eventually(lost, within=2, message="LOST is pushed")
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await register(leader, token)
         assert parse_error(refused.value).reason == "NO_LEADER"
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await leader.leases.Check(pb.CheckRequest(name=LEASE, fencing_token=token), timeout=5)
+            await leader.leases.Check(lease_pb2.CheckRequest(name=LEASE, fencing_token=token), timeout=5)
         assert parse_error(refused.value).reason == "NO_LEADER"
 
         await group.heal()

@@ -16,6 +16,7 @@ import grpc
 import pytest
 from google.protobuf import duration_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from services.shared.runtime.status import parse_error
 from tests.integration.consensus.operating import Writer, add, all_vote, described, stored, voters
@@ -136,7 +137,7 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
     assert await watch.shows(time.monotonic(), lambda seen: seen.leader.member_id == target) < VISIBLE_S
 
     span = duration_pb2.Duration(seconds=5)
-    stepped = await fourth.group.StepDown(pb.StepDownRequest(hold=span), timeout=15)
+    stepped = await fourth.group.TransferLeadership(pb.TransferLeadershipRequest(hold=span), timeout=15)
     assert stepped.leader.member_id not in (0, 4, out.member_id)
     assert (
         await watch.shows(
@@ -322,40 +323,40 @@ async def test_running_step_delays_a_transfer_and_force_does_not_wait_for_ever(t
         grant = await acquire(leader)
         token = grant.lease.fencing_token
         record = await register(leader, token)
-        intent = pb.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
-        intent.step.number, intent.step.phase = 1, pb.StepRecord.PHASE_INTENT
+        intent = journal_pb2.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
+        intent.step.number, intent.step.phase = 1, journal_pb2.StepRecord.PHASE_INTENT
         await leader.journal.RecordStep(intent, timeout=5)
         session = leader.leases.KeepAlive()
-        name = pb.KeepAliveRequest(name="recovery", session_id=grant.lease.session_id, fencing_token=token)
+        name = lease_pb2.KeepAliveRequest(name="recovery", session_id=grant.lease.session_id, fencing_token=token)
         await session.write(name)
-        assert (await read(session)).state == pb.KeepAliveResponse.STATE_LIVE
+        assert (await read(session)).state == lease_pb2.KeepAliveResponse.STATE_LIVE
 
         transfer = asyncio.ensure_future(
             refused(leader.group.TransferLeadership(pb.TransferLeadershipRequest(), timeout=15))
         )
 
         async def draining() -> bool:
-            return bool((await read(session)).state == pb.KeepAliveResponse.STATE_DRAINING)
+            return bool((await read(session)).state == lease_pb2.KeepAliveResponse.STATE_DRAINING)
 
         await eventually(draining, within=5)
         assert (await leader.status()).draining
-        another = pb.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
-        another.step.number, another.step.phase = 2, pb.StepRecord.PHASE_INTENT
+        another = journal_pb2.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
+        another.step.number, another.step.phase = 2, journal_pb2.StepRecord.PHASE_INTENT
         assert (await refused(leader.journal.RecordStep(another, timeout=5)))[0] == "NO_LEADER"
         assert await transfer == ("TRANSFER_REFUSED", "NOT_DRAINED")
         assert not (await leader.status()).draining
         await leader.journal.RecordStep(another, timeout=5)
 
-        both = pb.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
-        both.step.number, both.step.phase = 1, pb.StepRecord.PHASE_DONE
-        both.more_steps.add(number=2, phase=pb.StepRecord.PHASE_DONE)
+        both = journal_pb2.RecordStepRequest(recovery_id=record.recovery_id, fencing_token=token)
+        both.step.number, both.step.phase = 1, journal_pb2.StepRecord.PHASE_DONE
+        both.more_steps.add(number=2, phase=journal_pb2.StepRecord.PHASE_DONE)
         moving = asyncio.ensure_future(leader.group.TransferLeadership(pb.TransferLeadershipRequest(), timeout=15))
         await eventually(draining, within=5)
         await leader.journal.RecordStep(both, timeout=5)
         assert (await moving).leader.member_id != leader.member_id
 
         async def lost() -> bool:
-            return bool((await read(session)).state == pb.KeepAliveResponse.STATE_LOST)
+            return bool((await read(session)).state == lease_pb2.KeepAliveResponse.STATE_LOST)
 
         await eventually(lost, within=5)
 
@@ -393,7 +394,7 @@ async def test_leader_whose_recovery_is_silent_hands_over_to_one_whose_recovery_
 
         async def beat() -> None:
             while True:
-                await session.write(pb.KeepAliveRequest(name="recovery", session_id=new_id()))
+                await session.write(lease_pb2.KeepAliveRequest(name="recovery", session_id=new_id()))
                 await asyncio.sleep(0.3)
 
         beats = asyncio.create_task(beat())

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 from google.protobuf import duration_pb2, timestamp_pb2
 from google.protobuf.message import Message
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import journal_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
@@ -21,7 +21,7 @@ from tests.support.consensus_group import MemberProcess, acquire, consensus_grou
 from tests.support.eventually import eventually
 
 if TYPE_CHECKING:
-    from primacy.consensus.v1.consensus_pb2_grpc import RegistryServiceAsyncStub
+    from primacy.consensus.v1.registry_pb2_grpc import RegistryServiceAsyncStub
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -286,7 +286,7 @@ async def test_automatic_recovery_is_gated_again_where_it_is_registered(
     policies = await registry.ListPolicies(pb.ListPoliciesRequest())
 
     async def register(*, automatic: bool = True, policy_revision: int = 0) -> str:
-        request = consensus_pb2.RegisterRecoveryRequest(
+        request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=new_id(),
             fencing_token=token,
             cluster_id=new_id(),

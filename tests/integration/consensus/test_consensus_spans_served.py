@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import lease_pb2 as pb
 
 from tests.support.consensus_group import LEASE, consensus_group, new_id
 from tests.support.eventually import eventually

@@ -11,6 +11,7 @@ import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc
 
 from tests.support.certificates import Authority, Certificate
 from tests.support.consensus_group import Group, MemberProcess, consensus_group
@@ -48,9 +49,11 @@ async def two_are_heard(leader: MemberProcess) -> None:
     await eventually(counted, within=5)
 
 
-async def append(member: MemberProcess, certificate: Certificate, group_id: str, *messages: pb.AppendRequest) -> None:
+async def append(
+    member: MemberProcess, certificate: Certificate, group_id: str, *messages: raft_pb2.AppendRequest
+) -> None:
     """Speak to a member as another one that claims to know a newer configuration, until it ends the stream."""
-    hello = pb.Hello(
+    hello = raft_pb2.Hello(
         protocol_min=1,
         protocol_max=1,
         group_id=group_id,
@@ -65,7 +68,9 @@ async def append(member: MemberProcess, certificate: Certificate, group_id: str,
     named = (("grpc.ssl_target_name_override", member.name),)
     async with grpc.aio.secure_channel(f"127.0.0.1:{member.raft_port}", credentials, named) as channel:
         while True:
-            stream = pb_grpc.RaftServiceStub(channel).Append(iter((pb.AppendRequest(hello=hello), *messages)))
+            stream = raft_pb2_grpc.RaftServiceStub(channel).Append(
+                iter((raft_pb2.AppendRequest(hello=hello), *messages))
+            )
             try:
                 async for _ in stream:
                     pass
@@ -85,18 +90,18 @@ async def test_members_with_their_own_certificates_form_a_group_that_no_other_ca
     leader = await group.leader(within=20)
     await group.agree()
     status = await leader.status()
-    beyond = pb.Heartbeat(term=status.term + 1, commit_index=1 << 40, promise_ns=300_000_000, round=1)
-    unreadable = pb.LogEntry(term=status.term, kind=pb.LogEntry.KIND_CONFIG, data=b"?")
+    beyond = raft_pb2.Heartbeat(term=status.term + 1, commit_index=1 << 40, promise_ns=300_000_000, round=1)
+    unreadable = raft_pb2.LogEntry(term=status.term, kind=raft_pb2.LogEntry.KIND_CONFIG, data=b"?")
     attack = (
-        pb.AppendRequest(entries=pb.Entries(term=status.term, entries=[unreadable])),
-        pb.AppendRequest(heartbeat=pb.Heartbeat(term=1 << 63, promise_ns=1 << 62)),
+        raft_pb2.AppendRequest(entries=raft_pb2.Entries(term=status.term, entries=[unreadable])),
+        raft_pb2.AppendRequest(heartbeat=raft_pb2.Heartbeat(term=1 << 63, promise_ns=1 << 62)),
     )
     with pytest.raises(grpc.aio.AioRpcError, match="this is group ") as refused:
         await append(leader, authority.issue("client"), "?")
     group_id = str(refused.value.details()).split()[3].rstrip(",")
     for member in group.members:
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await append(member, authority.issue("client"), group_id, pb.AppendRequest(heartbeat=beyond))
+            await append(member, authority.issue("client"), group_id, raft_pb2.AppendRequest(heartbeat=beyond))
         assert "does not belong to a known member" in str(refused.value.details())
         # The certificate of a member opens the port, and still no message ends a process.
         await append(member, authority.issue("node1"), group_id, *attack)
@@ -127,7 +132,7 @@ async def test_member_with_an_expired_certificate_stays_outside_and_a_viewer_cha
         stub = pb_grpc.GroupServiceStub(channel)
         assert (await stub.GetStatus(pb.GetStatusRequest())).leader.name == leader.name
         with pytest.raises(grpc.aio.AioRpcError, match="needs the role admin"):
-            await stub.StepDown(pb.StepDownRequest())
+            await stub.TransferLeadership(pb.TransferLeadershipRequest())
 
 
 async def test_member_with_the_certificate_of_another_is_named(group: Group, authority: Authority) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2, primary_pb2
 
 from services.shared.runtime.status import parse_error
 from tests.support.consensus_group import acquire, consensus_group, health, register
@@ -52,7 +53,9 @@ async def test_leader_whose_database_is_locked_gives_way_and_comes_back(tmp_path
 
         await eventually(serving, within=10)
         await group.agree()
-        found = await leader.journal.GetRecord(pb.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5)
+        found = await leader.journal.GetRecord(
+            journal_pb2.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5
+        )
         assert found.record == recovery
 
 
@@ -103,7 +106,9 @@ async def test_leader_whose_disk_is_full_gives_way_and_goes_on_when_there_is_spa
 
         await eventually(serving, within=10)
         await group.agree()
-        found = await leader.journal.GetRecord(pb.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5)
+        found = await leader.journal.GetRecord(
+            journal_pb2.GetRecordRequest(recovery_id=recovery.recovery_id), timeout=5
+        )
         assert found.record == recovery
 
 
@@ -175,7 +180,7 @@ async def test_sigterm_ends_streams_and_leaves_a_clean_database(tmp_path: Path) 
         member.start()
         leader = await group.leader()
         await acquire(leader)
-        stream = member.registry.WatchPrimaries(pb.WatchPrimariesRequest())
+        stream = member.primary_service.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         await stream.read()
         member.signal(signal.SIGTERM)
         assert member.wait() == 0

@@ -10,7 +10,14 @@ from types import SimpleNamespace
 from typing import Any
 
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
-from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2
+from primacy.consensus.v1 import (
+    consensus_pb2,
+    consensus_pb2_grpc,
+    primary_pb2,
+    primary_pb2_grpc,
+    registry_pb2,
+    registry_pb2_grpc,
+)
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import (
     health_pb2,
@@ -209,19 +216,21 @@ def _consensus(node: FakeNode, server: GrpcServer) -> None:
         async def GetStatus(self, request: Any, _: Any) -> consensus_pb2.GetStatusResponse:
             return node.answers.get("GetStatus", FOLLOWER)  # type: ignore[no-any-return]
 
-    class Registry(consensus_pb2_grpc.RegistryServiceServicer):
-        async def ListPrimaries(self, request: Any, _: Any) -> consensus_pb2.ListPrimariesResponse:
-            return node.answer("ListPrimaries", request)  # type: ignore[no-any-return]
-
+    class Registry(registry_pb2_grpc.RegistryServiceServicer):
         async def ListPolicies(self, request: Any, _: Any) -> registry_pb2.ListPoliciesResponse:
             return node.answer("ListPolicies", request)  # type: ignore[no-any-return]
 
-        async def WatchPrimaries(self, request: Any, _: Any) -> AsyncIterator[consensus_pb2.WatchPrimariesResponse]:
+    class Primaries(primary_pb2_grpc.PrimaryServiceServicer):
+        async def ListPrimaries(self, request: Any, _: Any) -> primary_pb2.ListPrimariesResponse:
+            return node.answer("ListPrimaries", request)  # type: ignore[no-any-return]
+
+        async def WatchPrimaries(self, request: Any, _: Any) -> AsyncIterator[primary_pb2.WatchPrimariesResponse]:
             async for message in node.stream("WatchPrimaries", request):
                 yield message
 
     consensus_pb2_grpc.add_GroupServiceServicer_to_server(Group(), server.grpc)  # type: ignore[abstract]
-    consensus_pb2_grpc.add_RegistryServiceServicer_to_server(Registry(), server.grpc)  # type: ignore[abstract]
+    primary_pb2_grpc.add_PrimaryServiceServicer_to_server(Primaries(), server.grpc)  # type: ignore[abstract]
+    registry_pb2_grpc.add_RegistryServiceServicer_to_server(Registry(), server.grpc)  # type: ignore[abstract]
 
 
 _SERVICERS = {

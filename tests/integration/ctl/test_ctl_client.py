@@ -7,27 +7,27 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2
 
-from services.ctl.client import REGISTRY, Call, Suite
+from services.ctl.client import PRIMARIES, Call, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, NoLeader, NotLeader
 from tests.integration.ctl.ctl_world import FOLLOWER, SILENCE, FakeNode, running
 from tests.support.suite import free_base_port
 
-LIST = REGISTRY.call(lambda stub: stub.ListPrimaries, consensus_pb2.ListPrimariesRequest())
-WATCH = REGISTRY.stream(lambda stub: stub.WatchPrimaries, consensus_pb2.WatchPrimariesRequest())
+LIST = PRIMARIES.call(lambda stub: stub.ListPrimaries, primary_pb2.ListPrimariesRequest())
+WATCH = PRIMARIES.stream(lambda stub: stub.WatchPrimaries, primary_pb2.WatchPrimariesRequest())
 
 
-def entry(alias: str) -> consensus_pb2.WatchPrimariesResponse:
+def entry(alias: str) -> primary_pb2.WatchPrimariesResponse:
     """Return a message of the directory's stream."""
-    return consensus_pb2.WatchPrimariesResponse(changed=[consensus_pb2.Primary(alias=alias)])
+    return primary_pb2.WatchPrimariesResponse(changed=[primary_pb2.Primary(alias=alias)])
 
 
-def listed(alias: str) -> consensus_pb2.ListPrimariesResponse:
+def listed(alias: str) -> primary_pb2.ListPrimariesResponse:
     """Return a directory with one entry."""
-    return consensus_pb2.ListPrimariesResponse(primaries=[consensus_pb2.Primary(alias=alias)])
+    return primary_pb2.ListPrimariesResponse(primaries=[primary_pb2.Primary(alias=alias)])
 
 
 async def fakes(stack: AsyncExitStack, *answers: dict[str, Any]) -> list[FakeNode]:

@@ -15,7 +15,7 @@ import pytest
 from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
@@ -210,7 +210,7 @@ async def test_nobody_there_exits_with_4_and_says_what_to_do() -> None:
 
 
 async def test_silent_first_node_is_passed_over() -> None:
-    async with one_node(ListPrimaries=consensus_pb2.ListPrimariesResponse()) as node:
+    async with one_node(ListPrimaries=primary_pb2.ListPrimariesResponse()) as node:
         done = await primacy("primaries", "--nodes", f"127.0.0.1:{free_base_port(2)},{node.node}")
 
     assert done.code == 0
@@ -371,10 +371,10 @@ async def test_first_characters_of_an_id_are_enough() -> None:
 
 
 async def test_watch_of_primaries_passes_over_an_older_epoch() -> None:
-    def entry(host: str, epoch: int) -> consensus_pb2.WatchPrimariesResponse:
+    def entry(host: str, epoch: int) -> primary_pb2.WatchPrimariesResponse:
         endpoint = topology_pb2.Endpoint(host=host, port=3306)
-        return consensus_pb2.WatchPrimariesResponse(
-            changed=[consensus_pb2.Primary(cluster_id="id", endpoint=endpoint, epoch=epoch)]
+        return primary_pb2.WatchPrimariesResponse(
+            changed=[primary_pb2.Primary(cluster_id="id", endpoint=endpoint, epoch=epoch)]
         )
 
     async with one_node(WatchPrimaries=[entry("a", 2), entry("stale", 1), entry("b", 3)]) as node:
@@ -560,7 +560,7 @@ async def interrupted(fake: FakeNode, *arguments: str, when: Callable[[], bool])
 
 
 async def test_interrupt_ends_a_watch_with_130_and_without_noise() -> None:
-    entry = consensus_pb2.WatchPrimariesResponse(changed=[consensus_pb2.Primary(cluster_id="id", epoch=1)])
+    entry = primary_pb2.WatchPrimariesResponse(changed=[primary_pb2.Primary(cluster_id="id", epoch=1)])
     async with one_node(WatchPrimaries=[entry, SILENCE]) as node:
         done = await interrupted(node, "primaries", "--watch", when=lambda: bool(node.asked))
 
@@ -578,7 +578,7 @@ async def test_interrupted_wait_says_that_the_recovery_goes_on() -> None:
 
 async def test_reader_that_goes_away_is_no_error() -> None:
     many = [
-        consensus_pb2.WatchPrimariesResponse(changed=[consensus_pb2.Primary(cluster_id="id", epoch=number)])
+        primary_pb2.WatchPrimariesResponse(changed=[primary_pb2.Primary(cluster_id="id", epoch=number)])
         for number in range(1, 3000)
     ]
     async with one_node(WatchPrimaries=many) as node:

@@ -8,8 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc
+from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
 
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Watch
@@ -20,21 +19,21 @@ CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
 SLOW = {"POLL": "30s", "PRIMARY_POLL": "30s"}
 
 
-class FakeRegistry(consensus_pb2_grpc.RegistryServiceServicer, consensus_pb2_grpc.JournalServiceServicer):
+class FakeDirectory(primary_pb2_grpc.PrimaryServiceServicer, journal_pb2_grpc.JournalServiceServicer):
     """Streams what the test says, and progress in between."""
 
     def __init__(self) -> None:
-        self._primaries: list[pb.Primary] = []
-        self._queues: set[asyncio.Queue[pb.WatchPrimariesResponse]] = set()
-        self._ended: asyncio.Queue[pb.RecoveryRecord] = asyncio.Queue()
+        self._primaries: list[primary_pb2.Primary] = []
+        self._queues: set[asyncio.Queue[primary_pb2.WatchPrimariesResponse]] = set()
+        self._ended: asyncio.Queue[journal_pb2.RecoveryRecord] = asyncio.Queue()
         self._server: grpc.aio.Server | None = None
         self.port = 0
 
     async def start(self) -> None:
         """Listen, on the same port as before."""
         self._server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        consensus_pb2_grpc.add_RegistryServiceServicer_to_server(self, self._server)
-        consensus_pb2_grpc.add_JournalServiceServicer_to_server(self, self._server)
+        primary_pb2_grpc.add_PrimaryServiceServicer_to_server(self, self._server)
+        journal_pb2_grpc.add_JournalServiceServicer_to_server(self, self._server)
         self.port = self._server.add_insecure_port(f"127.0.0.1:{self.port}")
         await self._server.start()
 
@@ -43,9 +42,9 @@ class FakeRegistry(consensus_pb2_grpc.RegistryServiceServicer, consensus_pb2_grp
         if self._server is not None:
             await self._server.stop(None)
 
-    def publish(self, instance: LabInstance, epoch: int, former: list[pb.FormerPrimary] | None = None) -> None:
+    def publish(self, instance: LabInstance, epoch: int, former: list[primary_pb2.FormerPrimary] | None = None) -> None:
         """Publish a primary of the one cluster."""
-        primary = pb.Primary(
+        primary = primary_pb2.Primary(
             cluster_id=CLUSTER_ID,
             alias="orders",
             server_uuid=instance.server_uuid,
@@ -54,41 +53,41 @@ class FakeRegistry(consensus_pb2_grpc.RegistryServiceServicer, consensus_pb2_grp
         )
         self._primaries = [primary]
         for queue in self._queues:
-            queue.put_nowait(pb.WatchPrimariesResponse(changed=[primary]))
+            queue.put_nowait(primary_pb2.WatchPrimariesResponse(changed=[primary]))
 
     def end_recovery_at(self, instance: LabInstance) -> None:
         """Write down that a recovery has ended that changed a server."""
-        step = pb.StepRecord(number=1, phase=pb.StepRecord.PHASE_DONE, instance=instance.endpoint)
-        self._ended.put_nowait(pb.RecoveryRecord(recovery_id=CLUSTER_ID, steps=[step]))
+        step = journal_pb2.StepRecord(number=1, phase=journal_pb2.StepRecord.PHASE_DONE, instance=instance.endpoint)
+        self._ended.put_nowait(journal_pb2.RecoveryRecord(recovery_id=CLUSTER_ID, steps=[step]))
 
-    async def WatchRecords(self, request: Any, context: Any) -> AsyncIterator[pb.WatchRecordsResponse]:
+    async def WatchRecords(self, request: Any, context: Any) -> AsyncIterator[journal_pb2.WatchRecordsResponse]:
         """Stream."""
-        yield pb.WatchRecordsResponse()
+        yield journal_pb2.WatchRecordsResponse()
         while True:
             try:
-                yield pb.WatchRecordsResponse(changed=[await asyncio.wait_for(self._ended.get(), 0.5)])
+                yield journal_pb2.WatchRecordsResponse(changed=[await asyncio.wait_for(self._ended.get(), 0.5)])
             except TimeoutError:
-                yield pb.WatchRecordsResponse()
+                yield journal_pb2.WatchRecordsResponse()
 
-    async def WatchPrimaries(self, request: Any, context: Any) -> AsyncIterator[pb.WatchPrimariesResponse]:
+    async def WatchPrimaries(self, request: Any, context: Any) -> AsyncIterator[primary_pb2.WatchPrimariesResponse]:
         """Stream."""
-        queue: asyncio.Queue[pb.WatchPrimariesResponse] = asyncio.Queue()
+        queue: asyncio.Queue[primary_pb2.WatchPrimariesResponse] = asyncio.Queue()
         self._queues.add(queue)
         try:
-            yield pb.WatchPrimariesResponse(changed=self._primaries)
+            yield primary_pb2.WatchPrimariesResponse(changed=self._primaries)
             while True:
                 try:
                     yield await asyncio.wait_for(queue.get(), 0.5)
                 except TimeoutError:
-                    yield pb.WatchPrimariesResponse()
+                    yield primary_pb2.WatchPrimariesResponse()
         finally:
             self._queues.discard(queue)
 
 
 @pytest.fixture
-async def registry() -> AsyncIterator[FakeRegistry]:
+async def registry() -> AsyncIterator[FakeDirectory]:
     """A directory that is empty."""
-    fake = FakeRegistry()  # type: ignore[abstract]  # Discovery calls nothing else.
+    fake = FakeDirectory()  # type: ignore[abstract]  # Discovery calls nothing else.
     await fake.start()
     yield fake
     await fake.stop()
@@ -96,7 +95,7 @@ async def registry() -> AsyncIterator[FakeRegistry]:
 
 @pytest.mark.mysql
 async def test_published_cluster_has_its_lasting_id_at_first_sight(
-    lab: Lab, start_discovery: StartDiscovery, registry: FakeRegistry
+    lab: Lab, start_discovery: StartDiscovery, registry: FakeDirectory
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     registry.publish(fleet["p"], 3)
@@ -109,7 +108,7 @@ async def test_published_cluster_has_its_lasting_id_at_first_sight(
 
 @pytest.mark.mysql
 async def test_what_a_recovery_changed_is_read_at_once(
-    lab: Lab, start_discovery: StartDiscovery, registry: FakeRegistry
+    lab: Lab, start_discovery: StartDiscovery, registry: FakeDirectory
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     p, r1 = fleet["p"], fleet["r1"]
@@ -122,7 +121,7 @@ async def test_what_a_recovery_changed_is_read_at_once(
         registry.end_recovery_at(r1)
         await eventually(lambda: not watch[r1.endpoint].replicating, within=3)
         await r1.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
-        registry.publish(r1, 4, [pb.FormerPrimary(server_uuid=p.server_uuid, epoch=3)])
+        registry.publish(r1, 4, [primary_pb2.FormerPrimary(server_uuid=p.server_uuid, epoch=3)])
         await eventually(lambda: watch[r1.endpoint].read_only is False and not watch[r1.endpoint].channels, within=3)
         cluster = watch.clusters[CLUSTER_ID]
         assert (cluster.primary, cluster.epoch) == (watch[r1.endpoint].key, 4)
@@ -131,7 +130,7 @@ async def test_what_a_recovery_changed_is_read_at_once(
 
 @pytest.mark.mysql
 async def test_directory_that_comes_late_or_goes_is_no_trouble(
-    lab: Lab, start_discovery: StartDiscovery, registry: FakeRegistry
+    lab: Lab, start_discovery: StartDiscovery, registry: FakeDirectory
 ) -> None:
     fleet = await lab.deploy("p -> r1")
     await registry.stop()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import getpass
 import json
 import re
+import uuid
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final
@@ -60,9 +61,14 @@ async def refused(call: Callable[[], Awaitable[Any]]) -> str:
 
 async def set_mode(node: SuiteNode, cluster_id: str, mode: registry_pb2.Policy.Mode.ValueType) -> None:
     policy = registry_pb2.Policy(cluster_id=cluster_id, mode=mode)
-    request = policy_pb2.SetPolicyRequest(owner="ada", reason="careful", policy=policy)
-    answer = await node.recovery.SetPolicy(request, timeout=10)
-    assert answer.effective.mode == mode
+    request = registry_pb2.SetPolicyRequest(request_id=str(uuid.uuid4()), owner="ada", reason="careful", policy=policy)
+    await node.registry.SetPolicy(request, timeout=10)
+
+    async def in_force() -> bool:
+        response = await node.recovery.GetPolicy(policy_pb2.GetPolicyRequest(cluster=cluster_id), timeout=10)
+        return response.effective.mode == mode
+
+    await eventually(in_force, within=30)
 
 
 async def blockers(node: SuiteNode) -> list[pb.BlockedFinding]:

@@ -16,22 +16,19 @@ from services.recovery.app import RecoveryApp
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder
-from services.recovery.core.model.errors import PolicyContradiction, RecoveryUnknown
+from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import InterruptedStep, RecoverySelection
 from services.recovery.core.model.step import RecoveryState
 from services.recovery.node.audit import StopNotes
 from services.recovery.node.state import NodeState
-from services.shared.registry.items import Scope
-from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import boot_id, boottime_ns
 from tests.support.consensus_group import MemberProcess, consensus_group, new_id
 from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import recovery_node
 from tests.support.recovery.node import FINDING, dead_primary
-from tests.support.recovery.topologies import P
-from tests.support.registry_items import policy_item, written
+from tests.support.recovery.topologies import CLUSTER, P
 
 
 class Beside:
@@ -135,14 +132,15 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     with pytest.raises(RecoveryUnknown):
         await decide.acknowledge("ada", "seen", RecoverySelection(recovery_id=new_id()))
 
-    # A policy holds as soon as the registry's stream tells it, and one that contradicts itself is refused.
-    observe = policy_item(Scope("shop"), Mode.OBSERVE, by=written("ada", "careful"))
-    await decide.set_policy("", observe, timedelta(hours=1))
+    # A policy holds as soon as the registry's stream tells it.
+    observe = registry_pb2.Policy(cluster_id=CLUSTER, mode=registry_pb2.Policy.MODE_OBSERVE)
+    await beside.registry.SetPolicy(
+        registry_pb2.SetPolicyRequest(
+            request_id=new_id(), owner="ada", reason="careful", policy=observe, expire_after=timedelta(hours=1)
+        ),
+        timeout=10,
+    )
     await eventually(lambda: blocked() == [BlockerKind.POLICY], within=10)
     (told,) = beside.app.blocked("")
     assert told.until_time is not None
     assert told.by == "ada"
-    with pytest.raises(PolicyContradiction):
-        await decide.set_policy(
-            "", policy_item(Scope("shop"), Mode.OBSERVE, LossRule.BOUNDED, by=written("ada", "careful")), None
-        )

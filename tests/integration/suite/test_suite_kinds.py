@@ -15,7 +15,7 @@ import grpc
 import pymysql
 import pytest
 from google.protobuf.json_format import MessageToJson
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import primary_pb2, registry_pb2
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
@@ -341,7 +341,7 @@ async def role_that_people_move_is_followed_by_the_directory(
         await new.execute(statement)
     await replicate(old, new)
 
-    async def told() -> consensus_pb2.Primary | None:
+    async def told() -> primary_pb2.Primary | None:
         return (await suite.node(1).primaries()).get(new.endpoint)
 
     after = await eventually(told, within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)

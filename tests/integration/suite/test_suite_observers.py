@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -11,7 +12,7 @@ import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
-from primacy.recovery.v1 import policy_pb2, recovery_pb2
+from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.nodes import Service
 from services.shared.topology.convert import key_to_proto
@@ -89,8 +90,10 @@ async def policy_lets_it_act(suite: Suite, fleet: Fleet, leader: SuiteNode) -> N
     policy = registry_pb2.Policy(
         cluster_id=cluster_id, min_observers=2, without_observers=registry_pb2.Policy.WITHOUT_OBSERVERS_ACT
     )
-    request = policy_pb2.SetPolicyRequest(owner="ada", reason="the network will not heal", policy=policy)
-    await leader.recovery.SetPolicy(request, timeout=10)
+    request = registry_pb2.SetPolicyRequest(
+        request_id=str(uuid.uuid4()), owner="ada", reason="the network will not heal", policy=policy
+    )
+    await leader.registry.SetPolicy(request, timeout=10)
     await assert_failed_over(suite, fleet, fleet.primary)
     recovery = await ended_recovery(suite, fleet.primary)
     (passed,) = (gate for gate in recovery.gates if gate.name == "observers")

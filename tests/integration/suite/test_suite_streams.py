@@ -13,10 +13,9 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import primary_pb2, registry_pb2
 
-from services.ctl.client import REGISTRY
+from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
 from services.ctl.nodes import Service
 from services.ctl.text import endpoint_text
@@ -36,8 +35,6 @@ _VOLATILE = {"age", "latency", "heartbeat_age", "applied_age", "uptime", "eviden
 
 
 def _call(node: SuiteNode, method_name: str, **fields: Any) -> Any:
-    if method_name == "WatchVerdicts":  # Only for nodes, so not among the public methods.
-        return node.analysis.WatchVerdicts(analysis_pb2.WatchVerdictsRequest())
     method = _METHODS[method_name]
     channel = node.channel(Service[method.service.upper()])
     make: Any = channel.unary_stream if method.streams else channel.unary_unary
@@ -168,7 +165,7 @@ async def _recorded(node: SuiteNode) -> AsyncIterator[dict[str, list[Any]]]:
 
 def test_no_stream_is_left_out() -> None:
     names = {path.rpartition("/")[2] for path in REQUIRED if path.startswith("/primacy.") and "/Watch" in path}
-    assert names - {"WatchHealth", "WatchRecovery"} == set(_COMPARISONS)
+    assert names - {"WatchHealth", "WatchPrimary", "WatchRecovery"} == set(_COMPARISONS)
 
 
 async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> None:
@@ -225,7 +222,7 @@ async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab
 
         async with Client([first.node], 10) as client:
             stream = client.watch(
-                REGISTRY.stream(lambda stub: stub.WatchPrimaries, consensus_pb2.WatchPrimariesRequest())
+                PRIMARIES.stream(lambda stub: stub.WatchPrimaries, primary_pb2.WatchPrimariesRequest())
             )
             await anext(stream)
             await suite.isolate(first)

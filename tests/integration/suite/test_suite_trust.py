@@ -9,7 +9,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from primacy.consensus.v1 import registry_pb2
+from primacy.consensus.v1 import registry_pb2, state_pb2
 from primacy.topology.v1.topology_pb2 import Endpoint
 
 from tests.support.command_line import primacy
@@ -57,11 +57,11 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 await primacy(*accept_key.split(), "--nodes", str(node.node))
                 await eventually(lambda: is_pinned(rebuilt), within=30, message=suite.logs)
                 endpoint = Endpoint(host=fleet.primary.host, port=fleet.primary.port)
-                other = registry_pb2.PinServerKeyRequest(
+                other = state_pb2.PinServerKeyRequest(
                     request_id=str(uuid.uuid4()), owner="node2", instance=endpoint, fingerprint="rsa:0"
                 )
                 with pytest.raises(grpc.aio.AioRpcError, match="is not the one that is pinned"):
-                    await node.registry.PinServerKey(other, timeout=10)
+                    await node.state.PinServerKey(other, timeout=10)
                 fleet.primary.kill()
                 successor = await assert_failed_over(suite, fleet, fleet.primary)
                 await eventually(lambda: is_pinned(successor), within=20, message=suite.logs)

@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from primacy.consensus.v1 import registry_pb2
-
 from services.recovery.core.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import PublishedPrimary
@@ -239,19 +237,11 @@ class FakeConsent:
 
     def __init__(self) -> None:
         self.acknowledged: list[tuple[str, str, RecoverySelection]] = []
-        self.policies: dict[str, registry_pb2.Policy] = {}
 
     async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
         """Note who took note."""
         self.acknowledged.append((owner, comment, which))
         return 1
-
-    async def set_policy(
-        self, request_id: str, policy: registry_pb2.Policy, expire_after: timedelta | None
-    ) -> registry_pb2.Policy:
-        """Keep a policy, once per request id."""
-        del expire_after
-        return self.policies.setdefault(request_id, policy)
 
 
 class FakeConsensus(FakeJournal, FakeDirectory, FakeDowntimes, FakeConsent):

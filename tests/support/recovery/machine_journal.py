@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
 import grpc
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import journal_pb2_grpc as pb_grpc
 
 from services.consensus.api import convert
 from services.consensus.api.journal_server import JournalServicer

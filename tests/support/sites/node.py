@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from google.protobuf import json_format
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
@@ -108,7 +108,7 @@ class Api:
 
     async def primary(self) -> str:
         """Return the published primary; empty = none. A detached server may appear as a further, unnamed cluster."""
-        response = await self._call("RegistryService/ListPrimaries", consensus_pb2.ListPrimariesResponse())
+        response = await self._call("PrimaryService/ListPrimaries", primary_pb2.ListPrimariesResponse())
         entries = [entry for entry in response.primaries if entry.alias == CLUSTER] or list(response.primaries)
         return endpoint_text(entries[0].endpoint) if entries else ""
 

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
+from primacy.analysis.v1 import verdict_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -187,7 +188,7 @@ def test_verdicts_come_as_they_went() -> None:
 
 
 def test_a_verdict_of_a_later_version_is_as_if_nothing_was_said() -> None:
-    message = pb.WatchVerdictsResponse(
+    message = verdict_pb2.WatchVerdictsResponse(
         changed=[pb.Verdict(instance=topology_pb2.Endpoint(host="db0", port=3306), kind=999)]  # type: ignore[arg-type]
     )
     assert convert.peer_message_from_proto(message).changes == VerdictChanges(ended=(PRIMARY,))

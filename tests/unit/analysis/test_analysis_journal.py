@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from services.analysis.clients import ended_in
@@ -16,10 +16,10 @@ from tests.unit.analysis.builders import PRIMARY, at
 
 def record(
     kind: recovery_pb2.RecoveryKind.ValueType, begun: float, ended: float, **fields: Any
-) -> consensus_pb2.RecoveryRecord:
+) -> journal_pb2.RecoveryRecord:
     """Return a record of a recovery that has ended."""
     recovery = recovery_pb2.Recovery(kind=kind, failed=key_to_proto(PRIMARY), **fields)
-    return consensus_pb2.RecoveryRecord(
+    return journal_pb2.RecoveryRecord(
         register_time=time_to_proto(at(begun)),
         close_time=time_to_proto(at(ended)),
         data=recovery.SerializeToString(),
@@ -56,4 +56,4 @@ def test_what_no_client_was_told_of_is_not_lost() -> None:
 
 
 def test_a_record_that_cannot_be_read_is_passed_over() -> None:
-    assert not list(ended_in([consensus_pb2.RecoveryRecord(data=b"\xff")]))
+    assert not list(ended_in([journal_pb2.RecoveryRecord(data=b"\xff")]))

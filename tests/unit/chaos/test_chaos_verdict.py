@@ -7,7 +7,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2 as pb
 
 from services.consensus.core.state.journal import MAX_CLOSED
 from tests.chaos.group_client import changed_nothing

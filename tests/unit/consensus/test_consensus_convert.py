@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from google.protobuf import duration_pb2, timestamp_pb2
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import journal_pb2 as pb
 from primacy.consensus.v1 import registry_pb2
 from primacy.topology.v1 import topology_pb2
 

@@ -9,8 +9,7 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 from services.consensus.core.errors import MemberDoesNotLead, OutcomeUnknown, RecoveryClosed
 from services.consensus.server import ERRORS
@@ -36,7 +35,7 @@ def partial(kind: Any, *facts: Any) -> Any:
     return kind(*facts)
 
 
-class Journal(pb_grpc.JournalServiceServicer):
+class Journal(journal_pb2_grpc.JournalServiceServicer):
     """Records steps, or refuses as it is told to."""
 
     def __init__(self) -> None:
@@ -48,7 +47,7 @@ class Journal(pb_grpc.JournalServiceServicer):
         self.gate = asyncio.Event()
         self.gate.set()
 
-    async def RecordStep(self, request: pb.RecordStepRequest, context: Any) -> pb.RecordStepResponse:
+    async def RecordStep(self, request: journal_pb2.RecordStepRequest, context: Any) -> journal_pb2.RecordStepResponse:
         self.begun.append(request.step.data)
         if request.step.data != b"fast":
             try:
@@ -60,18 +59,18 @@ class Journal(pb_grpc.JournalServiceServicer):
             raise self.refusal
         self.recorded.append(request.step.data)
         self.callers[request.step.data] = current_caller().name
-        return pb.RecordStepResponse(log_index=len(self.recorded), step_count=1)
+        return journal_pb2.RecordStepResponse(log_index=len(self.recorded), step_count=1)
 
 
-class RaftSide(pb_grpc.RaftServiceServicer):
+class RaftSide(raft_pb2_grpc.RaftServiceServicer):
     """Serves `Forward` only."""
 
     def __init__(self, desk: ForwardHandler) -> None:
         self._desk = desk
 
     async def Forward(
-        self, request_iterator: AsyncIterator[pb.ForwardRequest], context: Any
-    ) -> AsyncIterator[pb.ForwardResponse]:
+        self, request_iterator: AsyncIterator[raft_pb2.ForwardRequest], context: Any
+    ) -> AsyncIterator[raft_pb2.ForwardResponse]:
         hello = await anext(request_iterator)
         assert hello.hello.member_id == 1
         async for call in request_iterator:
@@ -84,14 +83,14 @@ class Pair:
     def __init__(self) -> None:
         self.journal = partial(Journal)
         self.methods = MethodTable()
-        pb_grpc.add_JournalServiceServicer_to_server(self.journal, self.methods.as_server)
+        journal_pb2_grpc.add_JournalServiceServicer_to_server(self.journal, self.methods.as_server)
         self.indexes: list[int | Exception] = []
         self.leader = 2
 
     async def start(self) -> None:
         self.server = grpc.aio.server(options=SERVER_OPTIONS)
         raft = partial(RaftSide, ForwardHandler(self.methods, self._read_index, DOMAIN, ERRORS))
-        pb_grpc.add_RaftServiceServicer_to_server(raft, self.server)
+        raft_pb2_grpc.add_RaftServiceServicer_to_server(raft, self.server)
         port = self.server.add_insecure_port("127.0.0.1:0")
         await self.server.start()
 
@@ -99,7 +98,7 @@ class Pair:
             return grpc.aio.insecure_channel(f"127.0.0.1:{port}")
 
         def route(member_id: int) -> Route | None:
-            return Route(self.channel, pb.Hello(member_id=1)) if member_id == 2 else None
+            return Route(self.channel, raft_pb2.Hello(member_id=1)) if member_id == 2 else None
 
         self.connect, self.channel = connect, connect()
         self.forwarder = Forwarder(lambda: self.leader, route)
@@ -124,14 +123,14 @@ async def pair() -> AsyncIterator[Pair]:
     await made.stop()
 
 
-def step(data: bytes) -> pb.RecordStepRequest:
-    record = pb.StepRecord(number=1, phase=pb.StepRecord.PHASE_INTENT, data=data)
-    return pb.RecordStepRequest(recovery_id=str(uuid.UUID(int=1)), fencing_token=1, step=record)
+def step(data: bytes) -> journal_pb2.RecordStepRequest:
+    record = journal_pb2.StepRecord(number=1, phase=journal_pb2.StepRecord.PHASE_INTENT, data=data)
+    return journal_pb2.RecordStepRequest(recovery_id=str(uuid.UUID(int=1)), fencing_token=1, step=record)
 
 
-async def carry(pair: Pair, data: bytes, within_s: float = 5) -> pb.RecordStepResponse:
+async def carry(pair: Pair, data: bytes, within_s: float = 5) -> journal_pb2.RecordStepResponse:
     response = await pair.forwarder.call(RECORD, step(data).SerializeToString(), within_s)
-    return pb.RecordStepResponse.FromString(response)
+    return journal_pb2.RecordStepResponse.FromString(response)
 
 
 async def test_call_is_answered_by_the_leader(pair: Pair) -> None:
@@ -241,13 +240,13 @@ async def test_read_index_comes_from_the_leader(pair: Pair) -> None:
 # The follower's API.
 
 
-class Follower(pb_grpc.JournalServiceServicer):
+class Follower(journal_pb2_grpc.JournalServiceServicer):
     """Refuses everything, because another member leads."""
 
     def __init__(self) -> None:
         self.refusal: Exception = MemberDoesNotLead("node2", "n2:14054", "")
 
-    async def RecordStep(self, request: pb.RecordStepRequest, context: Any) -> pb.RecordStepResponse:
+    async def RecordStep(self, request: journal_pb2.RecordStepRequest, context: Any) -> journal_pb2.RecordStepResponse:
         raise self.refusal
 
 
@@ -259,11 +258,11 @@ async def stub(pair: Pair) -> AsyncIterator[tuple[Any, Follower]]:
     server = grpc.aio.server(
         interceptors=(ErrorInterceptor(DOMAIN, ERRORS), ForwardInterceptor(pair.forwarder.carry, 5, services))
     )
-    pb_grpc.add_JournalServiceServicer_to_server(follower, server)
+    journal_pb2_grpc.add_JournalServiceServicer_to_server(follower, server)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-        yield pb_grpc.JournalServiceStub(channel), follower
+        yield journal_pb2_grpc.JournalServiceStub(channel), follower
     await server.stop(None)
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.core.raft.model import NO_MEMBERS, RaftMember, configuration_of
 from services.consensus.transport.handshake import Handshake, KnownGroup, MemberRemoved, PeerRefused, group_versions

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import primary_pb2
 
 from services.consensus.api.journal_server import PROGRESS_S, watch_changes
 from services.consensus.api.registry_server import watch_registry
@@ -17,7 +17,7 @@ from services.consensus.member_view import ChangeSignal
 
 def watch_primaries(loop: Any) -> Any:
     """Watch a part of the state that stays empty."""
-    return watch_changes(loop, lambda _: list[consensus_pb2.Primary]())
+    return watch_changes(loop, lambda _: list[primary_pb2.Primary]())
 
 
 @pytest.mark.parametrize("watch", [watch_primaries, watch_registry])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from google.protobuf.duration_pb2 import Duration
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -18,7 +18,7 @@ GOLDEN_PRIMARY = (
 
 
 def test_names_are_those_of_the_proto_and_defaults_are_there() -> None:
-    primary = consensus_pb2.Primary(cluster_id="c", endpoint=topology_pb2.Endpoint(host="p", port=3306), epoch=7)
+    primary = primary_pb2.Primary(cluster_id="c", endpoint=topology_pb2.Endpoint(host="p", port=3306), epoch=7)
 
     assert json.loads(json_line(primary)) == json.loads(GOLDEN_PRIMARY)
 

@@ -12,7 +12,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import consensus_pb2, primary_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
@@ -287,13 +287,13 @@ def test_kinds_of_recoveries_do_not_look_alike(kind: recovery_pb2.RecoveryKind.V
 
 def test_primaries_show_epoch_and_origin() -> None:
     primaries = [
-        consensus_pb2.Primary(alias="a", endpoint=at("p"), epoch=1, publish_time=ago(0)),
-        consensus_pb2.Primary(
+        primary_pb2.Primary(alias="a", endpoint=at("p"), epoch=1, publish_time=ago(0)),
+        primary_pb2.Primary(
             cluster_id="id",
             endpoint=at("r1"),
             epoch=2,
             recovery_id="7d0c",
-            former=[consensus_pb2.FormerPrimary(endpoint=at("p"))],
+            former=[primary_pb2.FormerPrimary(endpoint=at("p"))],
         ),
     ]
 

@@ -9,7 +9,12 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
+from primacy.consensus.v1 import (
+    journal_pb2,
+    journal_pb2_grpc,
+    primary_pb2,
+    primary_pb2_grpc,
+)
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
@@ -22,76 +27,76 @@ from tests.support.eventually import eventually
 from tests.support.http import fetch
 
 
-def primary(host: str, epoch: int, cluster_id: str = "c1", alias: str = "shop") -> consensus_pb2.Primary:
+def primary(host: str, epoch: int, cluster_id: str = "c1", alias: str = "shop") -> primary_pb2.Primary:
     endpoint = topology_pb2.Endpoint(host=host, port=3306)
-    return consensus_pb2.Primary(cluster_id=cluster_id, alias=alias, endpoint=endpoint, epoch=epoch, log_index=epoch)
+    return primary_pb2.Primary(cluster_id=cluster_id, alias=alias, endpoint=endpoint, epoch=epoch, log_index=epoch)
 
 
-class Registry(consensus_pb2_grpc.RegistryServiceServicer):
+class Directory(primary_pb2_grpc.PrimaryServiceServicer):
     """Publishes what a test puts into the queue."""
 
     def __init__(self) -> None:
-        self.news: asyncio.Queue[consensus_pb2.WatchPrimariesResponse] = asyncio.Queue()
+        self.news: asyncio.Queue[primary_pb2.WatchPrimariesResponse] = asyncio.Queue()
 
-    def publish(self, host: str, epoch: int, *others: consensus_pb2.Primary) -> None:
-        self.news.put_nowait(consensus_pb2.WatchPrimariesResponse(changed=[primary(host, epoch), *others]))
+    def publish(self, host: str, epoch: int, *others: primary_pb2.Primary) -> None:
+        self.news.put_nowait(primary_pb2.WatchPrimariesResponse(changed=[primary(host, epoch), *others]))
 
-    async def WatchPrimaries(self, request: Any, context: Any) -> AsyncIterator[consensus_pb2.WatchPrimariesResponse]:
+    async def WatchPrimaries(self, request: Any, context: Any) -> AsyncIterator[primary_pb2.WatchPrimariesResponse]:
         while True:
             yield await self.news.get()
 
 
-class Journal(consensus_pb2_grpc.JournalServiceServicer):
+class Journal(journal_pb2_grpc.JournalServiceServicer):
     """Has the recoveries that a test puts into the queue."""
 
     def __init__(self) -> None:
-        self.news: asyncio.Queue[consensus_pb2.WatchRecordsResponse] = asyncio.Queue()
+        self.news: asyncio.Queue[journal_pb2.WatchRecordsResponse] = asyncio.Queue()
 
     def record(self, failed: str, chosen: str = "", *, is_open: bool = True, epoch: int = 0, error: str = "") -> None:
         recovery = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, epoch=epoch, error=error)
         if chosen:
             recovery.successor.CopyFrom(topology_pb2.Endpoint(host=chosen, port=3306))
-        record = consensus_pb2.RecoveryRecord(
+        record = journal_pb2.RecoveryRecord(
             recovery_id="1", failed_instance=f"{failed}:3306", open=is_open, data=recovery.SerializeToString()
         )
-        self.news.put_nowait(consensus_pb2.WatchRecordsResponse(changed=[record]))
+        self.news.put_nowait(journal_pb2.WatchRecordsResponse(changed=[record]))
 
-    async def WatchRecords(self, request: Any, context: Any) -> AsyncIterator[consensus_pb2.WatchRecordsResponse]:
+    async def WatchRecords(self, request: Any, context: Any) -> AsyncIterator[journal_pb2.WatchRecordsResponse]:
         while True:
             yield await self.news.get()
 
 
 @asynccontextmanager
-async def gateway(journal: Journal | None = None) -> AsyncIterator[tuple[int, Registry, GrpcServer]]:
+async def gateway(journal: Journal | None = None) -> AsyncIterator[tuple[int, Directory, GrpcServer]]:
     """Run a gateway that follows a directory."""
-    registry = Registry()  # type: ignore[abstract]
+    directory = Directory()  # type: ignore[abstract]
     server = GrpcServer(ServiceSettings(), "consensus.primacy", {}, [])
-    consensus_pb2_grpc.add_RegistryServiceServicer_to_server(registry, server.grpc)
+    primary_pb2_grpc.add_PrimaryServiceServicer_to_server(directory, server.grpc)
     if journal is not None:
-        consensus_pb2_grpc.add_JournalServiceServicer_to_server(journal, server.grpc)
+        journal_pb2_grpc.add_JournalServiceServicer_to_server(journal, server.grpc)
     behind = server.listen("127.0.0.1:0")
     await server.start()
     try:
         async with serving(GatewaySettings(listen="127.0.0.1:0", consensus_endpoint=f"127.0.0.1:{behind}")) as port:
-            yield port, registry, server
+            yield port, directory, server
     finally:
         await server.grpc.stop(0)
         await server.close_audit()
 
 
 async def test_checks_follow_the_directory_and_the_last_primary_outlives_consensus() -> None:
-    async with gateway() as (port, registry, server):
+    async with gateway() as (port, directory, server):
 
         async def status(host: str) -> int:
             return (await fetch(port, f"/primary/shop?instance={host}:3306")).status
 
         assert await status("db1") == 503
-        registry.publish("db1", 1)
+        directory.publish("db1", 1)
         await eventually(lambda: status("db1"), within=10)
         await eventually(lambda: _is(status("db1"), 200), within=10)
         assert (await status("db2"), (await fetch(port, "/primary/shop")).body) == (503, b"db1:3306\n")
 
-        registry.publish("db2", 2)
+        directory.publish("db2", 2)
         await eventually(lambda: _is(status("db2"), 200), within=10)
 
         await server.grpc.stop(0)
@@ -100,27 +105,27 @@ async def test_checks_follow_the_directory_and_the_last_primary_outlives_consens
 
 
 async def test_alias_stays_with_its_cluster_when_a_server_claims_it() -> None:
-    async with gateway() as (port, registry, _):
+    async with gateway() as (port, directory, _):
 
         async def found(name: str) -> bytes:
             return (await fetch(port, f"/primary/{name}")).body
 
-        registry.publish("db1", 1)
+        directory.publish("db1", 1)
         await eventually(lambda: _is(found("shop"), b"db1:3306\n"), within=10)
-        registry.publish("db2", 2, primary("evil", 9, "c2"), primary("evil", 10, "c3", "c1"))
+        directory.publish("db2", 2, primary("evil", 9, "c2"), primary("evil", 10, "c3", "c1"))
         await eventually(lambda: _is(found("c2"), b"evil:3306\n"), within=10)
         assert (await found("shop"), await found("c1")) == (b"db2:3306\n", b"db2:3306\n")
 
 
 async def test_primary_takes_no_writes_while_a_failover_replaces_it() -> None:
     journal = Journal()  # type: ignore[abstract]
-    async with gateway(journal) as (port, registry, _):
+    async with gateway(journal) as (port, directory, _):
 
         async def statuses() -> list[int]:
             paths = ("/primary/shop?instance=db1:3306", "/primary/shop?instance=db2:3306", "/primary/shop")
             return [(await fetch(port, path)).status for path in paths]
 
-        registry.publish("db1", 1)
+        directory.publish("db1", 1)
         await eventually(lambda: _is(statuses(), [200, 503, 200]), within=10)
         journal.record("db1")
         await eventually(lambda: journal.news.empty(), within=10)
@@ -131,10 +136,10 @@ async def test_primary_takes_no_writes_while_a_failover_replaces_it() -> None:
         await eventually(lambda: _is(statuses(), [200, 503, 200]), within=10)
         journal.record("db1", "db2", epoch=2)
         await eventually(lambda: _is(statuses(), [503, 503, 503]), within=10)
-        registry.publish("db2", 2)
+        directory.publish("db2", 2)
         await eventually(lambda: _is(statuses(), [503, 200, 200]), within=10)
         # Hooks can keep the record open for long. Meanwhile an operator may make the old primary the primary again.
-        registry.publish("db1", 3)
+        directory.publish("db1", 3)
         await eventually(lambda: _is(statuses(), [200, 503, 200]), within=10)
 
 

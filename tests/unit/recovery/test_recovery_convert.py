@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.model.plan import (
@@ -44,7 +44,7 @@ from tests.support.recovery.topologies import CLUSTER, NOW, P, key, primary, rep
 
 def journaled(recovery: Recovery) -> Recovery:
     """Return a recovery after its way through the journal."""
-    message = consensus_pb2.RecoveryRecord(
+    message = journal_pb2.RecoveryRecord(
         recovery_id=recovery.recovery_id,
         cluster_id=recovery.cluster_id,
         fencing_token=recovery.fencing_token,
@@ -52,7 +52,7 @@ def journaled(recovery: Recovery) -> Recovery:
         data=recovery_to_proto(recovery, with_steps=False).SerializeToString(),
         steps=[step_record_to_proto(step) for step in recovery.steps],
     )
-    return record_from_proto(consensus_pb2.RecoveryRecord.FromString(message.SerializeToString())).recovery
+    return record_from_proto(journal_pb2.RecoveryRecord.FromString(message.SerializeToString())).recovery
 
 
 def finished(fleet: FakeFleet) -> Recovery:

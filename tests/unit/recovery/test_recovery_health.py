@@ -11,6 +11,7 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition, LostD
 from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
 from primacy.consensus.v1.registry_pb2 import Setting
 from primacy.recovery.v1 import health_pb2 as pb
+from primacy.recovery.v1 import node_report_pb2
 
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.core.health.accounts import ReplicationUser, account_problems
@@ -43,9 +44,9 @@ from tests.support.recovery.topologies import (
 from tests.support.registry_items import policy_item
 
 
-def report(node: str, **changes: Any) -> pb.NodeReport:
+def report(node: str, **changes: Any) -> node_report_pb2.NodeReport:
     fields: dict[str, Any] = {"has_readings": True, "state_digest": "aa", "checked_cluster_ids": [CLUSTER], **changes}
-    return pb.NodeReport(node=node, **fields)
+    return node_report_pb2.NodeReport(node=node, **fields)
 
 
 class Scene:
@@ -111,7 +112,9 @@ MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/
         (report("node2", problems=hook_problems("node2", MISSING_HOOK)), pb.VERDICT_WARNING, "/missing/vip"),
     ],
 )
-async def test_evidence_of_another_node_counts(peer: pb.NodeReport | None, verdict: int, summary: str) -> None:
+async def test_evidence_of_another_node_counts(
+    peer: node_report_pb2.NodeReport | None, verdict: int, summary: str
+) -> None:
     scene = Scene()
     scene.view = replace(scene.view, peers={"node2": peer})
     await scene.verdict()

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import lease_pb2
+from primacy.consensus.v1 import lease_pb2_grpc as pb_grpc
 
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder
@@ -19,9 +20,9 @@ from services.shared.runtime.clock import boottime_ns
 from tests.support.eventually import eventually
 
 SESSION: Final = "5f1a2f1e-6d0c-4c3f-9f3d-1f0f3b1c2d4e"
-LIVE: Final = pb.KeepAliveResponse.STATE_LIVE
-DRAINING: Final = pb.KeepAliveResponse.STATE_DRAINING
-LOST: Final = pb.KeepAliveResponse.STATE_LOST
+LIVE: Final = lease_pb2.KeepAliveResponse.STATE_LIVE
+DRAINING: Final = lease_pb2.KeepAliveResponse.STATE_DRAINING
+LOST: Final = lease_pb2.KeepAliveResponse.STATE_LOST
 
 
 class Consensus(pb_grpc.LeaseServiceServicer):
@@ -29,19 +30,19 @@ class Consensus(pb_grpc.LeaseServiceServicer):
 
     def __init__(self) -> None:
         self.tokens = [41, 57]
-        self.pushes: asyncio.Queue[pb.KeepAliveResponse] = asyncio.Queue()
+        self.pushes: asyncio.Queue[lease_pb2.KeepAliveResponse] = asyncio.Queue()
         self.released: list[int] = []
-        self.heard: list[pb.KeepAliveRequest] = []
+        self.heard: list[lease_pb2.KeepAliveRequest] = []
 
-    async def Acquire(self, request: pb.AcquireRequest, context: Any) -> pb.AcquireResponse:
+    async def Acquire(self, request: lease_pb2.AcquireRequest, context: Any) -> lease_pb2.AcquireResponse:
         if not self.tokens:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "nobody leads")
         lease = pb.Lease(name=request.name, session_id=request.session_id, fencing_token=self.tokens.pop(0))
-        return pb.AcquireResponse(lease=lease, validity=validity())
+        return lease_pb2.AcquireResponse(lease=lease, validity=validity())
 
     async def KeepAlive(
-        self, request_iterator: AsyncIterator[pb.KeepAliveRequest], context: Any
-    ) -> AsyncIterator[pb.KeepAliveResponse]:
+        self, request_iterator: AsyncIterator[lease_pb2.KeepAliveRequest], context: Any
+    ) -> AsyncIterator[lease_pb2.KeepAliveResponse]:
         self.heard.append(await anext(request_iterator))
         while True:
             push = await self.pushes.get()
@@ -49,22 +50,22 @@ class Consensus(pb_grpc.LeaseServiceServicer):
             if push.state == LOST:
                 return
 
-    async def Check(self, request: pb.CheckRequest, context: Any) -> pb.CheckResponse:
-        return pb.CheckResponse(validity=validity())
+    async def Check(self, request: lease_pb2.CheckRequest, context: Any) -> lease_pb2.CheckResponse:
+        return lease_pb2.CheckResponse(validity=validity())
 
-    async def Release(self, request: pb.ReleaseRequest, context: Any) -> pb.ReleaseResponse:
+    async def Release(self, request: lease_pb2.ReleaseRequest, context: Any) -> lease_pb2.ReleaseResponse:
         self.released.append(request.fencing_token)
         self.tell(LOST)
-        return pb.ReleaseResponse()
+        return lease_pb2.ReleaseResponse()
 
-    def tell(self, state: pb.KeepAliveResponse.State.ValueType, *, seq: int = 1) -> None:
+    def tell(self, state: lease_pb2.KeepAliveResponse.State.ValueType, *, seq: int = 1) -> None:
         """Push a state."""
-        self.pushes.put_nowait(pb.KeepAliveResponse(state=state, validity=validity(seq)))
+        self.pushes.put_nowait(lease_pb2.KeepAliveResponse(state=state, validity=validity(seq)))
 
 
-def validity(seq: int = 1) -> pb.LeaseValidity:
+def validity(seq: int = 1) -> lease_pb2.LeaseValidity:
     until = boottime_ns() + 60_000_000_000
-    return pb.LeaseValidity(lease_seq=seq, valid_until_boottime_ns=until, boot_id="here")
+    return lease_pb2.LeaseValidity(lease_seq=seq, valid_until_boottime_ns=until, boot_id="here")
 
 
 class AheadClock:
@@ -83,11 +84,11 @@ class BlockingConsensus(pb_grpc.LeaseServiceServicer):
         self._clock_ns = clock_ns
 
     def KeepAlive(
-        self, request_iterator: Iterator[pb.KeepAliveRequest], context: Any
-    ) -> Iterator[pb.KeepAliveResponse]:
+        self, request_iterator: Iterator[lease_pb2.KeepAliveRequest], context: Any
+    ) -> Iterator[lease_pb2.KeepAliveResponse]:
         until = self._clock_ns() + 60_000_000_000
-        validity = pb.LeaseValidity(lease_seq=1, valid_until_boottime_ns=until, boot_id="here")
-        yield pb.KeepAliveResponse(state=LIVE, validity=validity)
+        validity = lease_pb2.LeaseValidity(lease_seq=1, valid_until_boottime_ns=until, boot_id="here")
+        yield lease_pb2.KeepAliveResponse(state=LIVE, validity=validity)
 
 
 @contextmanager

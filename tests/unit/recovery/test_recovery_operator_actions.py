@@ -13,14 +13,13 @@ from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.server import RecoveryServicer
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import LossRule, Mode, policy_to_proto
-from services.shared.runtime.errors import ClusterUnknown, InvalidField
+from services.shared.runtime.errors import InvalidField
 from tests.support.recovery.node import Node, dead_primary
 from tests.support.recovery.topologies import CLUSTER, P
 from tests.support.registry_items import policy_item, setting_item, written
 
 ADA: Final = written("ada", "careful", 9)
 P_ENDPOINT: Final = topology_pb2.Endpoint(host=P.host, port=P.port)
-REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
 
 WHICH = [
     pytest.param({"all": True}, RecoverySelection(), id="all"),
@@ -52,29 +51,6 @@ async def test_acknowledgement_says_who_what_and_of_what(request_: pb.Acknowledg
     with pytest.raises(InvalidField) as refused:
         await RecoveryServicer(Node(dead_primary()).app).Acknowledge(request_, None)
     assert refused.value.field == field
-
-
-async def test_policy_that_was_set_is_told_with_what_holds_now() -> None:
-    node = Node(dead_primary())
-    policy = registry_pb2.Policy(cluster_id="shop", mode=registry_pb2.Policy.MODE_ADVISE)
-    request = pb.SetPolicyRequest(request_id=REQUEST, owner="ada", reason="careful", policy=policy)
-    answer = await RecoveryServicer(node.app).SetPolicy(request, None)
-    assert node.consensus.policies == {REQUEST: policy_item(Scope(CLUSTER), Mode.ADVISE, by=written("ada", "careful"))}
-    assert answer.effective.mode == registry_pb2.Policy.MODE_ADVISE
-    assert answer.effective.loss_rule == registry_pb2.Policy.LOSS_RULE_AVAILABILITY_FIRST
-
-
-async def test_policy_needs_a_scope_an_owner_and_a_known_cluster() -> None:
-    servicer = RecoveryServicer(Node(dead_primary()).app)
-    for request in (
-        pb.SetPolicyRequest(owner="ada", reason="x"),
-        pb.SetPolicyRequest(reason="x", policy=registry_pb2.Policy(fleet=True)),
-    ):
-        with pytest.raises(InvalidField):
-            await servicer.SetPolicy(request, None)
-    unknown = registry_pb2.Policy(cluster_id="nobody", mode=registry_pb2.Policy.MODE_ACT)
-    with pytest.raises(ClusterUnknown):
-        await servicer.SetPolicy(pb.SetPolicyRequest(owner="ada", reason="x", policy=unknown), None)
 
 
 async def test_standing_of_an_instance_names_each_source_and_the_fleets_switches() -> None:

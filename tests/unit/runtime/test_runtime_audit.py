@@ -16,8 +16,9 @@ import pytest
 from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 from primacy.consensus.v1 import audit_pb2 as pb
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import registry_pb2 as registry
+from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
+from primacy.consensus.v1 import state_pb2
 from primacy.discovery.v1 import discovery_pb2  # noqa: F401  Its methods are looked up by name.
 from primacy.recovery.v1 import export_pb2, notification_pb2, recovery_pb2, topology_pb2  # noqa: F401  The same.
 
@@ -57,7 +58,7 @@ class Group:
     def __init__(self) -> None:
         self.records: list[pb.AuditRecord] = []
 
-    async def take(self, request: pb.AddAuditRecordsRequest) -> None:
+    async def take(self, request: state_pb2.AddAuditRecordsRequest) -> None:
         self.records += request.records
 
 
@@ -141,7 +142,7 @@ async def test_records_wait_for_consensus_and_no_call_waits_for_them(caplog: pyt
     group = Group()
     answers: Iterator[Exception | None] = iter((NoLeader(), InvalidField("records", "are wrong"), None))
 
-    async def send(request: pb.AddAuditRecordsRequest) -> None:
+    async def send(request: state_pb2.AddAuditRecordsRequest) -> None:
         answer = next(answers)
         if answer is not None:
             raise answer

@@ -69,8 +69,8 @@ class Recovery(recovery_pb2_grpc.RecoveryServiceServicer):
     async def CancelRecovery(self, request: Any, context: Any) -> recovery_pb2.CancelRecoveryResponse:
         return recovery_pb2.CancelRecoveryResponse()
 
-    async def SetPolicy(self, request: Any, context: Any) -> policy_pb2.SetPolicyResponse:
-        return policy_pb2.SetPolicyResponse()
+    async def StartRebuild(self, request: Any, context: Any) -> recovery_pb2.StartRebuildResponse:
+        return recovery_pb2.StartRebuildResponse()
 
 
 @pytest.fixture
@@ -107,4 +107,4 @@ async def test_operator_of_some_clusters_changes_no_other(theirs: recovery_pb2_g
     with pytest.raises(grpc.aio.AioRpcError, match="belongs to the cluster billing"):
         await theirs.CancelRecovery(recovery_pb2.CancelRecoveryRequest(recovery_id="billing"))
     with pytest.raises(grpc.aio.AioRpcError, match="needs the role admin"):
-        await theirs.SetPolicy(policy_pb2.SetPolicyRequest())
+        await theirs.StartRebuild(recovery_pb2.StartRebuildRequest())

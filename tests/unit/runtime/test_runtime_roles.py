@@ -7,45 +7,53 @@ import json
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
-from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import audit_pb2, consensus_pb2, registry_pb2
+from google.protobuf.descriptor_pb2 import MethodOptions
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.recovery.v1 import export_pb2, notification_pb2, recovery_pb2, topology_pb2
-from primacy.recovery.v1 import health_pb2 as verdict_pb2
 
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener
-from services.shared.runtime.roles import REQUIRED, Role, Roles, Token
+from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED, Role, Roles, Token
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
 from tests.support.certificates import Authority, Certificate
 from tests.support.eventually import eventually
 
-CONTRACTS = (
-    analysis_pb2,
-    audit_pb2,
-    consensus_pb2,
-    registry_pb2,
-    discovery_pb2,
-    export_pb2,
-    notification_pb2,
-    recovery_pb2,
-    topology_pb2,
-    verdict_pb2,
-)
+PROTOS = Path(__file__).parents[3] / "protos"
+FILES = [
+    import_module(".".join(path.relative_to(PROTOS).with_suffix("").parts) + "_pb2").DESCRIPTOR
+    for path in sorted(PROTOS.glob("primacy/*/*/*.proto"))
+    if path.name != "hook.proto"  # Users implement this service.
+]
 FILE: dict[str, Any] = {"node": ["node*"], "admin": ["ann"], "operator": ["*.ops.example", "unix:eve", "token:ci"]}
 
 
 def test_every_method_has_a_role_and_no_other_name_has() -> None:
-    services = [service for module in CONTRACTS for service in module.DESCRIPTOR.services_by_name.values()]
+    services = [service for file in FILES for service in file.services_by_name.values()]
     methods = {f"/{service.full_name}/{method.name}" for service in services for method in service.methods}
     assert {name for name in REQUIRED if name.startswith("/primacy.")} == methods
+
+
+def test_public_files_neither_contain_nor_import_internal_calls() -> None:
+    services = {service.full_name: file for file in FILES for service in file.services_by_name.values()}
+    internal = {services[name] for name in INTERNAL_SERVICES}
+    assert {name for name, file in services.items() if file in internal} == INTERNAL_SERVICES
+    assert not [file.name for file in FILES if file not in internal and internal & set(file.dependencies)]
+    assert {path.split("/")[1] for path, role in REQUIRED.items() if role is Role.NODE} <= INTERNAL_SERVICES
+
+
+def test_viewers_may_call_exactly_the_methods_that_declare_no_side_effects() -> None:
+    for service in (service for file in FILES for service in file.services_by_name.values()):
+        for method in service.methods:
+            role = REQUIRED[f"/{service.full_name}/{method.name}"]
+            only_reads = method.GetOptions().idempotency_level == MethodOptions.NO_SIDE_EFFECTS
+            assert role is Role.NODE or only_reads == (role is Role.VIEWER), method.full_name
 
 
 @pytest.mark.parametrize(

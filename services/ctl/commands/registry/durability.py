@@ -7,10 +7,10 @@ import time
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import consensus_pb2, registry_pb2
+from primacy.consensus.v1 import primary_pb2, registry_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from services.ctl.client import HEALTH, RECOVERY, REGISTRY
+from services.ctl.client import HEALTH, PRIMARIES, RECOVERY
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import Line, dim, endpoint_text, line, strong
@@ -29,8 +29,8 @@ _POLL_S: Final = 0.5
 
 async def plan_durability(session: CommandSession, policy: registry_pb2.Policy) -> recovery_pb2.Plan:
     """Return the steps that the durability of a cluster's policy needs now."""
-    lookup = consensus_pb2.GetPrimaryRequest(cluster=policy.cluster_id)
-    primary = (await session.suite.first(REGISTRY.call(lambda stub: stub.GetPrimary, lookup))).primary
+    lookup = primary_pb2.GetPrimaryRequest(cluster=policy.cluster_id, allow_stale=True)
+    primary = (await session.suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, lookup))).primary
     request = recovery_pb2.PlanRequest(
         failed=primary.endpoint, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=policy.durability
     )

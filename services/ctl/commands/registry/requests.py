@@ -10,12 +10,12 @@ from typing import Annotated, Any, Final, TypeVar
 
 import typer
 from google.protobuf.message import Message
-from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
+from primacy.consensus.v1 import primary_pb2, registry_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2
 
 from services.ctl.arguments import RequestIdOption, fields_of, names_instance, parse_endpoint, parse_request_id
-from services.ctl.client import DISCOVERY, REGISTRY, Method, Suite
+from services.ctl.client import DISCOVERY, PRIMARIES, REGISTRY, Method, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, requester, with_parameters_of
 from services.ctl.text import line
@@ -77,7 +77,7 @@ _ENDS: Final = {"delete": "deleted", "end": "ended"}
 
 async def write(
     session: CommandSession,
-    method: Method[consensus_pb2_grpc.RegistryServiceAsyncStub, RequestT, ResponseT],
+    method: Method[registry_pb2_grpc.RegistryServiceAsyncStub, RequestT, ResponseT],
     request: RequestT,
     *,
     subject: str = "",
@@ -105,7 +105,7 @@ async def write(
 
 async def show_list(
     session: CommandSession,
-    method: Method[consensus_pb2_grpc.RegistryServiceAsyncStub, Any, Any],
+    method: Method[registry_pb2_grpc.RegistryServiceAsyncStub, Any, Any],
     request: Any,
     *,
     fresh: bool,
@@ -155,5 +155,5 @@ async def _resolve_cluster(suite: Suite, text: str) -> str:
     named = await suite.first(REGISTRY.call(lambda stub: stub.ListClusterNames, by_alias))
     if named.cluster_names:
         return named.cluster_names[0].cluster_id
-    request = consensus_pb2.GetPrimaryRequest(cluster=text)
-    return (await suite.first(REGISTRY.call(lambda stub: stub.GetPrimary, request))).primary.cluster_id
+    request = primary_pb2.GetPrimaryRequest(cluster=text, allow_stale=True)
+    return (await suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, request))).primary.cluster_id

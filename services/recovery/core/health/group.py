@@ -15,7 +15,7 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
-from primacy.recovery.v1.health_pb2 import NodeReport
+from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.gates.registry_gates import moment
 from services.recovery.core.health.verdict import DATA_CENTER_LOST, condition_of, problem

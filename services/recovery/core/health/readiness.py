@@ -8,7 +8,7 @@ from functools import reduce
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.recovery.v1.health_pb2 import NodeReport
+from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.gates.registry_gates import BY_HAND, Closed
 from services.recovery.core.health.group import not_ready

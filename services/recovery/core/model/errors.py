@@ -131,26 +131,6 @@ class ObserveOnly(DomainError):
         )
 
 
-@dataclass
-class PolicyContradiction(DomainError):
-    """A policy contradicts itself, or other effective settings."""
-
-    problem: str
-
-    def __str__(self) -> str:
-        return self.problem
-
-
-@dataclass
-class RequestIdReused(DomainError):
-    """A request ID was used before for a different request."""
-
-    request_id: str
-
-    def __str__(self) -> str:
-        return f"request id {self.request_id} was used for a different request; use a new one"
-
-
 class LeaseLost(Exception):
     """The lease no longer allows a statement: stop, and change nothing."""
 

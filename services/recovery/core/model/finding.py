@@ -118,7 +118,7 @@ class ReplacedPrimary:
 
 @dataclass(frozen=True, slots=True)
 class PublishedPrimary:
-    """An entry of the directory: the primary of a cluster; fields as in `Primary` of `consensus.proto`.
+    """An entry of the directory: the primary of a cluster; fields as in `Primary` of `primary.proto`.
 
     Attributes:
         log_index: Log index of the entry: larger is newer, across all clusters; 0 = not known.

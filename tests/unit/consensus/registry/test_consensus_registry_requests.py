@@ -27,8 +27,11 @@ ACT, LOSSLESS = pb.Policy.MODE_ACT, pb.Policy.LOSS_RULE_LOSSLESS
 
 def test_every_kind_has_three_methods_and_a_message() -> None:
     assert KINDS.keys() == MESSAGES.keys()
-    forms = sorted((method.kind.name, method.lists, method.removes) for method in ITEM_METHODS.values())
-    assert forms == sorted((kind, *form) for kind in KINDS for form in ((False, False), (False, True), (True, False)))
+    forms = [(method.kind.name, method.lists, method.removes) for method in ITEM_METHODS.values()]
+    of_nodes = [("server_key", False, False), ("durability_state", False, False)]  # In `StateService`.
+    assert sorted(forms + of_nodes) == sorted(
+        (kind, *form) for kind in KINDS for form in ((False, False), (False, True), (True, False))
+    )
 
 
 @pytest.mark.parametrize(

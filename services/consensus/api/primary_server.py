@@ -1,0 +1,121 @@
+"""gRPC servicer of the directory of primaries, for applications and routers."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from primacy.consensus.v1 import primary_pb2 as pb
+from primacy.consensus.v1 import primary_pb2_grpc
+
+from services.consensus.api import convert
+from services.consensus.api.journal_server import PROGRESS_S, watch_changes
+from services.consensus.app import ConsensusApp
+from services.consensus.core.state.directory import PublishedPrimary
+from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
+from services.shared.runtime.paging import page_of
+
+_STALE_NS: Final = 1_000_000_000
+"""A member without contact to a leader for longer may not know the last primaries. An election takes 0.3 s."""
+_CONFIRM_S: Final = PROGRESS_S / 2
+"""Shortest interval between two confirmations, and the time limit of one."""
+_UNCONFIRMED_S: Final = 2.5 * PROGRESS_S
+"""Streams end after this time without a confirmation, so that an election, which fails one, does not end them."""
+
+
+class QuorumCheck:
+    """Confirms that this member has applied what the group has committed, once for all streams.
+
+    Heartbeats do not prove that: a member whose store is stalled receives them, but applies nothing.
+    """
+
+    def __init__(self, app: ConsensusApp) -> None:
+        self._app = app
+        self._attempted_at = self._confirmed_at = -math.inf
+
+    async def confirm(self) -> None:
+        """Apply everything that was committed before the call, or raise `NoLeader`."""
+        try:
+            await self._app.read_barrier()
+        except NotLeader:  # This member has just lost its leadership, and a stream cannot be forwarded.
+            raise NoLeader from None
+        self._confirmed_at = time.monotonic()
+
+    async def require_recent(self) -> None:
+        """Repeat the confirmation if it is due; raise `NoLeader` if the last successful one is too old."""
+        if time.monotonic() - self._attempted_at >= _CONFIRM_S:
+            self._attempted_at = time.monotonic()
+            with suppress(DomainError, TimeoutError):
+                async with asyncio.timeout(_CONFIRM_S):
+                    await self.confirm()
+        if time.monotonic() - self._confirmed_at > _UNCONFIRMED_S:
+            raise NoLeader
+
+
+class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
+    """Returns and streams the primaries of clusters."""
+
+    def __init__(self, app: ConsensusApp) -> None:
+        self._app = app
+        self._quorum = QuorumCheck(app)
+
+    async def GetPrimary(self, request: pb.GetPrimaryRequest, context: Any) -> pb.GetPrimaryResponse:
+        cluster = convert.text_from_request(request.cluster, "cluster")
+        primary = await self._app.primary(cluster, linearizable=not request.allow_stale)
+        staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
+        return pb.GetPrimaryResponse(primary=self._named(primary), staleness=staleness)
+
+    async def WatchPrimary(
+        self, request: pb.WatchPrimaryRequest, context: Any
+    ) -> AsyncIterator[pb.WatchPrimaryResponse]:
+        cluster = convert.text_from_request(request.cluster, "cluster")
+        await self._quorum.confirm()
+        primary, changed = await self._app.primary(cluster, linearizable=False), True
+        while True:
+            revision = self._app.loop.machine.mark.applied_index
+            yield pb.WatchPrimaryResponse(primary=self._named(primary), changed=changed, revision=revision)
+            if not await self._is_replaced_within(primary, PROGRESS_S):
+                await self._quorum.require_recent()
+            machine, previous = self._app.loop.machine, primary
+            # An alias that was deleted, or that a second cluster also reports, stays with its cluster.
+            primary = machine.find_primary(cluster) or machine.directory.get(previous.cluster_id) or previous
+            changed = primary != previous
+
+    async def _is_replaced_within(self, primary: PublishedPrimary, within_s: float) -> bool:
+        loop, until_s = self._app.loop, time.monotonic() + within_s
+        while loop.machine.directory.get(primary.cluster_id) == primary:
+            if (left_s := until_s - time.monotonic()) <= 0:
+                return False
+            await loop.applied.wait_beyond(loop.applied.count, left_s)
+        return True
+
+    async def ListPrimaries(self, request: pb.ListPrimariesRequest, context: Any) -> pb.ListPrimariesResponse:
+        primaries = [self._named(primary) for primary in self._app.loop.machine.directory.all()]
+        page, next_page_token = page_of(
+            primaries, lambda primary: (primary.alias, primary.cluster_id), request.page_size, request.page_token
+        )
+        return pb.ListPrimariesResponse(primaries=page, next_page_token=next_page_token, stale=self._is_stale())
+
+    async def WatchPrimaries(
+        self, request: pb.WatchPrimariesRequest, context: Any
+    ) -> AsyncIterator[pb.WatchPrimariesResponse]:
+        async for revision, changed in watch_changes(self._app.loop, self._changed_since):
+            staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
+            yield pb.WatchPrimariesResponse(
+                revision=revision, changed=changed, staleness=staleness, stale=self._is_stale()
+            )
+
+    def _is_stale(self) -> bool:
+        loop = self._app.loop
+        return self._app.staleness_ns() > _STALE_NS or not loop.watch.health.usable or bool(loop.view.quarantine)
+
+    def _changed_since(self, log_index: int) -> Sequence[pb.Primary]:
+        return [self._named(primary) for primary in self._app.loop.machine.directory.changed_since(log_index)]
+
+    def _named(self, primary: PublishedPrimary) -> pb.Primary:
+        name = self._app.loop.machine.registry.get("cluster_name", primary.cluster_id)
+        return convert.primary_to_proto(primary, name.value.alias if name is not None else "")
