@@ -77,7 +77,7 @@ class ConsensusClient:
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self.group = pb_grpc.GroupServiceStub(channel)
         self.registry = registry_pb2_grpc.RegistryServiceStub(channel)
-        self.primaries = primary_pb2_grpc.PrimaryServiceStub(channel)
+        self.directory = primary_pb2_grpc.PrimaryServiceStub(channel)
         self.state = state_pb2_grpc.StateServiceStub(channel)
         self.records = journal_pb2_grpc.JournalServiceStub(channel)
         self.leases = lease_pb2_grpc.LeaseServiceStub(channel)

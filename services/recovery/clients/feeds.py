@@ -76,7 +76,7 @@ class Feeds:
         """Whether the current call of a stream has received a message; without entry: not tried yet."""
         topology = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
-        primaries = consensus.primaries
+        primaries = consensus.directory
         group, records, registry = consensus.group, consensus.records, consensus.registry
         self._streams: dict[str, tuple[Callable[[Any], Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
             "discovery": (topology.WatchTopology, self._follower.request, self._take_topology),

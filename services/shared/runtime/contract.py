@@ -59,7 +59,7 @@ def _declarations(parent: Any, scope: str, parent_path: tuple[int, ...]) -> Iter
 
 def contract_comments() -> dict[str, str]:
     """Return the comment of each declaration as a single line, by full name; empty = it has none."""
-    comments = {}
+    comments: dict[str, str] = {}
     for file in contract_files():
         by_path = {tuple(location.path): location.leading_comments for location in file.source_code_info.location}
         comments |= {name: " ".join(by_path.get(path, "").split()) for name, path in declarations(file)}

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import registry_pb2
 
 from services.recovery.app import RecoveryApp
@@ -136,7 +137,7 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     observe = registry_pb2.Policy(cluster_id=CLUSTER, mode=registry_pb2.Policy.MODE_OBSERVE)
     await beside.registry.SetPolicy(
         registry_pb2.SetPolicyRequest(
-            request_id=new_id(), owner="ada", reason="careful", policy=observe, expire_after=timedelta(hours=1)
+            request_id=new_id(), owner="ada", reason="careful", policy=observe, expire_after=Duration(seconds=3600)
         ),
         timeout=10,
     )
