@@ -250,7 +250,7 @@ _PHASES: Final = {
 
 _interruption_from_proto = mapping(StoredInterruption, journal_pb2.Stop)[1]
 _acknowledgement_from_proto = mapping(Acknowledgement, journal_pb2.Acknowledgement, without=("log_index",))[1]
-_primary_from_proto = mapping(PublishedPrimary, primary_pb2.Primary, without=("published_alias",))[1]
+_primary_from_proto = mapping(PublishedPrimary, primary_pb2.Primary, without=("published_alias", "host", "port"))[1]
 
 
 def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
