@@ -49,7 +49,6 @@ from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.lab.replication import switch_gtid_off
 from tests.support.lab.writer import Outage, Writer, write_until_refused
-from tests.support.outcome import name_of
 from tests.support.receivers import Figures as ReceivedMetrics
 from tests.support.receivers import Spans, otlp_receiver
 from tests.support.suite import Suite, SuiteNode
@@ -282,7 +281,7 @@ async def _ended(suite: Suite, failed: str, killed: float) -> recovery_pb2.Recov
     for node in suite.running:
         for recovery in await _recoveries(node):
             is_later = recovery.start_time.ToNanoseconds() / 1e9 > killed
-            if is_later and recovery.HasField("end_time") and name_of(recovery.failed) == failed:
+            if is_later and recovery.HasField("end_time") and recovery.instance == failed:
                 return recovery
     return None
 

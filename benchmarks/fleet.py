@@ -117,7 +117,7 @@ class Scene:
             lambda request: self.node.primary_service.ListPrimaries(request, timeout=_CALL_S),
             primary_pb2.ListPrimariesRequest(),
         )
-        return {each.cluster_id: f"{each.endpoint.host}:{each.endpoint.port}" for each in found.primaries}
+        return {each.cluster_id: each.endpoint for each in found.primaries}
 
 
 async def main() -> None:
@@ -261,7 +261,7 @@ async def measure_kill(found: Scene) -> None:
             found.value("kill_to_successor_s", _SUCCESSOR_WITHIN_S, successor="none")
             return
     assert outage is not None
-    recovery = next(each for each in await found.node.recoveries() if each.failed.port == fleet.primary.port)
+    recovery = next(each for each in await found.node.recoveries() if each.instance.port == fleet.primary.port)
     phases = {each.phase: round(each.elapsed.ToTimedelta().total_seconds(), 3) for each in recovery.phases}
     found.value("kill_to_successor_s", outage.duration_ns / 1e9, successor="yes", phases=phases)
 

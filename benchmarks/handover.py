@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from typing import Final
 
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from benchmarks.report import percentile, progress, report, report_value
 from benchmarks.writable import WritableWatch
@@ -58,9 +57,7 @@ async def _hand_over(
     await eventually(lambda: writer.count >= _WARM_WRITES, within=30)
     leader = await suite.leader()
     cluster = (await leader.instances())[primary.endpoint].cluster_id
-    request = recovery_pb2.StartSwitchoverRequest(
-        cluster=cluster, target=topology_pb2.Endpoint(host=target.host, port=target.port), requested_by="bench"
-    )
+    request = recovery_pb2.StartSwitchoverRequest(cluster=cluster, target=target.endpoint, owner="bench")
     started = (await leader.recovery.StartSwitchover(request, timeout=30)).recovery
 
     async def ended() -> recovery_pb2.Recovery | None:

@@ -10,7 +10,6 @@ import grpc
 from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, LabInstance, Writer
@@ -35,9 +34,13 @@ class LateFailover:
         await self._suite.settled(self._fleet)
         with Writer([self._fleet.primary]) as writer:
             await eventually(lambda: writer.count >= _WARM_WRITES, within=30)
-        target = registry_pb2.Target(instance=_endpoint(self._fleet.primary))
+        instance = _endpoint(self._fleet.primary)
         downtime = registry_pb2.BeginDowntimeRequest(
-            request_id=str(uuid.uuid4()), owner="bench", reason="late", target=target, duration=Duration(seconds=3600)
+            request_id=str(uuid.uuid4()),
+            owner="bench",
+            reason="late",
+            instance=instance,
+            duration=Duration(seconds=3600),
         )
         await self._suite.running[0].registry.BeginDowntime(downtime, timeout=5)
         self._fleet.primary.vanish()
@@ -47,7 +50,7 @@ class LateFailover:
         """Ask for the recovery once the time has come; return the ms from that request to the first accepted write."""
         await eventually(lambda: time.monotonic() >= self._cut_s + AFTER_S, within=AFTER_S + 5)
         leader = await self._suite.leader()
-        request = recovery_pb2.StartRecoveryRequest(failed=_endpoint(self._fleet.primary), requested_by="bench")
+        request = recovery_pb2.StartRecoveryRequest(instance=_endpoint(self._fleet.primary), owner="bench")
         with Writer(self._fleet.replicas, first_id=_FIRST_ID) as writer:
             asked_ns = time.monotonic_ns()
             await leader.recovery.StartRecovery(request, timeout=30)
@@ -55,5 +58,5 @@ class LateFailover:
         return (writer.acknowledged[0].time_ns - asked_ns) / 1e6
 
 
-def _endpoint(instance: LabInstance) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=instance.host, port=instance.port)
+def _endpoint(instance: LabInstance) -> str:
+    return instance.endpoint

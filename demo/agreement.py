@@ -8,7 +8,6 @@ from typing import Final
 from demo.failure import StoryFailed
 from demo.views import NodeOpinion, opinions
 from services.ctl.client import Suite
-from services.ctl.text import endpoint_text
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet
@@ -73,7 +72,7 @@ async def agreed(suite: Suite, successor: str, fleet: Fleet) -> list[NodeOpinion
 
 
 def _names(opinion: NodeOpinion, successor: str) -> bool:
-    return [endpoint_text(primary.endpoint) for primary in opinion.primaries] == [successor]
+    return [primary.endpoint for primary in opinion.primaries] == [successor]
 
 
 def _follow(opinion: NodeOpinion, successor: str, survivors: list[InstanceKey]) -> bool:

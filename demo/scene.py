@@ -15,7 +15,7 @@ from demo.narrator import Narrator
 from demo.views import is_dead_primary, watch_findings, watch_primaries
 from services.ctl.client import Suite, blocked_findings
 from services.ctl.commands.recoveries import follow
-from services.ctl.text import Cell, bad, dim, endpoint_text, good, strong, warn
+from services.ctl.text import Cell, bad, dim, good, strong, warn
 from services.ctl.views.findings import blockers_lines, finding_name
 from services.ctl.views.plan import loss_line, phases_line, steps_lines
 from services.shared.runtime.clock import utc_now
@@ -85,7 +85,7 @@ class Scene:
             self.directory_watched.set()
             for primary in message.changed:
                 if self.killed_at_ns and primary.epoch > 1 and not self.published.done():
-                    self.say("the directory names ", good(endpoint_text(primary.endpoint)), f", epoch {primary.epoch}")
+                    self.say("the directory names ", good(primary.endpoint), f", epoch {primary.epoch}")
                     self.published.set_result(primary)
 
     async def follow_writer(self, writer: Writer) -> None:
@@ -97,7 +97,7 @@ class Scene:
 
 
 def _about(finding: analysis_pb2.Finding, instance: str) -> bool:
-    return endpoint_text(finding.instance) == instance and finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM
+    return finding.instance == instance and finding.kind != analysis_pb2.FINDING_KIND_NO_PROBLEM
 
 
 async def published(scene: Scene, suite: Suite) -> primary_pb2.Primary:

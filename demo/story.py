@@ -21,7 +21,7 @@ from demo.suite import NODE_COUNT, running_suite
 from demo.views import NodeOpinion
 from services.ctl.client import Suite, leader_first
 from services.ctl.nodes import NodeAddress
-from services.ctl.text import Line, bad, columns, endpoint_text, good, line, strong
+from services.ctl.text import Line, bad, columns, good, line, strong
 from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
 from services.shared.topology.snapshot import TopologySnapshot
@@ -147,7 +147,7 @@ async def _kill(narrator: Narrator, suite: Suite, fleet: Fleet, writer: Writer) 
             for task in watching:
                 task.cancel()
             await asyncio.gather(*watching, return_exceptions=True)
-    return endpoint_text(primary.endpoint)
+    return primary.endpoint
 
 
 async def _conclude(narrator: Narrator, suite: Suite, fleet: Fleet, proof: Proof) -> None:
@@ -171,5 +171,5 @@ def _opinion(opinion: NodeOpinion) -> tuple[Line, ...]:
     group = opinion.status.group
     name = group.member.name if group else opinion.status.node
     leader = group.leader.name if group and group.HasField("leader") else "none"
-    entries = [f"{endpoint_text(primary.endpoint)} epoch {primary.epoch}" for primary in opinion.primaries]
+    entries = [f"{primary.endpoint} epoch {primary.epoch}" for primary in opinion.primaries]
     return (line(strong(name)), line(f"leader: {leader}"), line("primary: ", good(", ".join(entries) or "none")))

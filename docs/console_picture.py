@@ -30,7 +30,7 @@ def _running(failed: topology_pb2.Instance, chosen: topology_pb2.Instance) -> jo
     record = journal_pb2.RecoveryRecord(
         recovery_id="1",
         cluster_id=failed.cluster_id,
-        failed_instance=f"{failed.endpoint.host}:{failed.endpoint.port}",
+        failed_instance=failed.endpoint,
         open=True,
         data=recovery.SerializeToString(),
     )
@@ -44,7 +44,7 @@ async def draw() -> None:
     shop = cluster_named("shop", 5)
     failed, chosen = shop[0], shop[1]
     for replica in shop[4:]:
-        replica.channels[0].source.CopyFrom(shop[3].endpoint)
+        replica.channels[0].source = shop[3].endpoint
     node = ScriptedNode(shop)
     async with node.behind_gateway() as port, chromium() as browser:
         page = await browser.new_page(viewport={"width": 1200, "height": 680}, device_scale_factor=1.5)

@@ -51,7 +51,7 @@ class DiscoveryClient:
     async def read(self, key: InstanceKey) -> None:
         """Request a probe of an instance now; the result arrives in the stream."""
         try:
-            request = discovery_pb2.RefreshRequest(endpoint=key_to_proto(key))
+            request = discovery_pb2.RefreshRequest(instance=key_to_proto(key))
             await self._stub.Refresh(request, timeout=_READ_TIMEOUT_S, metadata=forwarded_caller())
         except grpc.aio.AioRpcError as error:
             raise DependencyUnavailable(self._name, transport_message(error)) from None
@@ -120,8 +120,8 @@ def ended_in(records: Iterable[journal_pb2.RecoveryRecord]) -> Iterator[EndedRec
         yield EndedRecovery(
             record.recovery_id,
             record.cluster_id,
-            key_from_proto(recovery.failed),
-            recovery.failed_server_uuid,
+            key_from_proto(recovery.instance),
+            recovery.server_uuid,
             _consequences(recovery),
             time_from_proto(record.close_time),
             lost,

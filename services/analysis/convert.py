@@ -37,7 +37,6 @@ from services.analysis.core.model import (
     TopologyProgress,
     VerdictChanges,
     Witness,
-    endpoint_of,
 )
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.analysis.core.view import ClusterContext, ClusterView
@@ -121,7 +120,7 @@ def subject_from_proto(request: pb.ExplainRequest | pb.ListChangesRequest) -> In
 def change_to_proto(change: FindingChange) -> pb.FindingChange:
     return pb.FindingChange(
         number=change.number,
-        instance=endpoint_of(change.instance),
+        instance=str(change.instance),
         cluster_id=change.cluster_id,
         before=kind_to_proto(change.before),
         after=kind_to_proto(change.after),
@@ -152,7 +151,7 @@ def _notice_to_proto(notice: Notice) -> pb.Finding:
     return pb.Finding(
         cluster_id=notice.cluster_id,
         cluster_alias=notice.cluster_alias,
-        instance=endpoint_of(notice.instance),
+        instance=str(notice.instance),
         kind=kind_to_proto(notice.kind),
         description=notice.seen,
         remedy=notice.remedy,
@@ -175,7 +174,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         counts=_counts_to_proto(finding.counts),
         detect_time=time_to_proto(finding.detect_time),
         server_uuid=finding.server_uuid,
-        replicas=[endpoint_of(key) for key in finding.replicas],
+        replicas=[str(key) for key in finding.replicas],
         evidence_time=time_to_proto(finding.evidence_time),
         downtimed=finding.downtimed,
         orchestrator_warnings=[warning.orchestrator_name for warning in finding.warnings],
@@ -183,7 +182,7 @@ def finding_to_proto(finding: Finding) -> pb.Finding:
         replicas_downtimed=finding.replicas_downtimed,
         skippable=finding.skippable,
         connection_test_time=time_to_proto(finding.connection_test_time),
-        sources=[endpoint_of(key) for key in finding.sources],
+        sources=[str(key) for key in finding.sources],
         emergencies=[_emergency_to_proto(action) for action in finding.kind.consequence.emergency],
         recovery=_recovery_to_proto(finding.kind.consequence.recovery),
         registered=finding.kind.consequence.registered,
@@ -213,7 +212,7 @@ def verdicts_to_proto(
     return verdict_pb2.WatchVerdictsResponse(
         node=node,
         changed=[_verdict_to_proto(verdict) for verdict in delta.changed],
-        ended=[endpoint_of(key) for key in delta.ended],
+        ended=[str(key) for key in delta.ended],
         staleness=duration_to_proto(staleness),
     )
 
@@ -270,7 +269,7 @@ def changes_to_proto(
     return pb.WatchFindingsResponse(
         revision=changes.revision,
         changed=[reported_to_proto(finding, now) for finding in changes.changed],
-        ended=[endpoint_of(key) for key in changes.ended],
+        ended=[str(key) for key in changes.ended],
         staleness=age,
         clusters=changes.clusters,
     )
@@ -311,6 +310,6 @@ def _facts_to_proto(seen: InstanceFacts, downtime_remaining: timedelta | None) -
         pseudo_gtid=seen.pseudo_gtid,
         standstill=duration_to_proto(seen.standstill),
         stale_position=seen.stale_position,
-        silent_replicas=[endpoint_of(key) for key in seen.silent],
+        silent_replicas=[str(key) for key in seen.silent],
         downtime_remaining=duration_to_proto(downtime_remaining),
     )

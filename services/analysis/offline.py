@@ -42,7 +42,7 @@ from services.shared.runtime.clock import utc_now
 from services.shared.runtime.mapping import duration_from_proto, time_from_proto
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import DEFAULT_PORT, InstanceKey
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.offline_file import (
     MEMORY,
     POLICY,
@@ -116,7 +116,10 @@ def _duration(settings: pb.AnalysisSettings, name: str, default: timedelta) -> t
 def _memories(memory: pb.AnalysisMemory, file: SnapshotFile) -> Iterator[InstanceMemory]:
     for number, entry in enumerate(memory.instances):
         path: Path = ("memory", "instances", number)
-        key = InstanceKey.of(entry.instance.host, entry.instance.port or DEFAULT_PORT)
+        try:
+            key = InstanceKey.parse(entry.instance)
+        except ValueError as error:
+            raise file.error((*path, "instance"), str(error)) from None
         instance = file.snapshot.instances.get(key)
         if instance is None:
             raise file.error((*path, "instance"), f"{key} is not among the instances")

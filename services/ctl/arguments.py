@@ -9,11 +9,11 @@ from typing import Annotated, Any
 
 import typer
 from google.protobuf import duration_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.values import parse_duration
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.requests import SERVER_FIELDS
 
 RequestIdOption = Annotated[
     str, typer.Option(metavar="UUID", help="Id of the request. Repeat the id to retry without doing anything twice.")
@@ -43,10 +43,9 @@ def parse_instance(text: str) -> InstanceKey:
         raise CtlError(str(error), Exit.USAGE) from None
 
 
-def parse_endpoint(text: str) -> topology_pb2.Endpoint:
+def parse_endpoint(text: str) -> str:
     """Parse `host:port` for a request, or raise `CtlError`."""
-    key = parse_instance(text)
-    return topology_pb2.Endpoint(host=key.host, port=key.port)
+    return str(parse_instance(text))
 
 
 def names_instance(text: str) -> bool:
@@ -105,7 +104,7 @@ def _field(field: Any, value: Any) -> Any:
             return None
         case list(), _:
             return [_field(field, element) for element in value]
-        case _, "Endpoint":
+        case str(), _ if field.name in SERVER_FIELDS:
             return parse_endpoint(value)
         case "0" | "0s", "Duration" if field.name == "delay":
             return duration_pb2.Duration()

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
-from primacy.topology.v1 import topology_pb2
 
 
 class Mood(enum.Enum):
@@ -153,12 +152,9 @@ def enum_code(kind: Any, number: int) -> str:
     )
 
 
-def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
-    """Return `host:port`, or `-` for an absent endpoint."""
-    if not endpoint.host:
-        return "-"
-    host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
-    return f"{host}:{endpoint.port}"
+def endpoint_text(endpoint: str) -> str:
+    """Return `host:port`, or `-` for an empty endpoint."""
+    return endpoint or "-"
 
 
 def span_text(value: timedelta) -> str:

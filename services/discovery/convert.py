@@ -38,9 +38,9 @@ def instance_from_bytes(state: bytes) -> Instance:
     return instance_from_proto(topology_pb2.Instance.FromString(state))
 
 
-def endpoints_to_proto(keys: Iterable[InstanceKey]) -> list[topology_pb2.Endpoint]:
-    """Return endpoints as messages, sorted."""
-    return [topology_pb2.Endpoint(host=key.host, port=key.port) for key in sorted(keys)]
+def endpoints_to_proto(keys: Iterable[InstanceKey]) -> list[str]:
+    """Return endpoints as texts, sorted."""
+    return [str(key) for key in sorted(keys)]
 
 
 def starting_to_response(pending_count: int) -> pb.WatchTopologyResponse:
@@ -62,11 +62,11 @@ def directory_entry_from_proto(message: primary_pb2.Primary) -> DirectoryEntry:
         server_uuid=message.server_uuid.lower(),
         epoch=message.epoch,
         former_uuids=tuple(former.server_uuid.lower() for former in message.former),
-        endpoint=key_from_proto(message.endpoint) if message.HasField("endpoint") else None,
+        endpoint=key_from_proto(message.endpoint) if message.endpoint else None,
     )
 
 
-event_to_proto, event_from_proto = mapping(HistoryEvent, pb.HistoryEvent, names={"state": ""})
+event_to_proto, event_from_proto = mapping(HistoryEvent, pb.HistoryEvent, names={"state": "", "key": "instance"})
 filter_from_proto = mapping(InstanceFilter, pb.InstanceFilter, without=("cluster",))[1]
 """Converts the filter of a request, apart from the cluster."""
 name_to_proto = mapping(HostName, pb.HostName, names={"canonical": "canonical_name", "problem": "error"})[0]
@@ -89,5 +89,5 @@ def status_to_proto(status: Status) -> pb.GetDiscoveryStatusResponse:
 
 
 def refused_to_proto(refused: Mapping[InstanceKey, str]) -> list[pb.RefusedEndpoint]:
-    """Return the refused endpoints as messages, sorted."""
+    """Return the refused endpoints as texts, sorted."""
     return [pb.RefusedEndpoint(endpoint=key_to_proto(key), reason=refused[key]) for key in sorted(refused)]

@@ -90,7 +90,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def Discover(self, request: pb.DiscoverRequest, context: Context) -> pb.DiscoverResponse:
         """Probe a server and all servers reachable from it."""
-        instance, discovered = await self._app.discover(key_from_request(request.endpoint, "endpoint"))
+        instance, discovered = await self._app.discover(key_from_request(request.instance, "instance"))
         return pb.DiscoverResponse(
             instance=instance_to_proto(instance),
             found=convert.endpoints_to_proto(discovered),
@@ -99,26 +99,26 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def DiscoverMany(self, request: pb.DiscoverManyRequest, context: Context) -> pb.DiscoverManyResponse:
         """Schedule probes of many servers."""
-        if len(request.endpoints) > MOST_ENDPOINTS:
-            raise InvalidField("endpoints", f"are more than {MOST_ENDPOINTS}: use several requests")
-        keys = [key_from_request(endpoint, f"endpoints[{place}]") for place, endpoint in enumerate(request.endpoints)]
+        if len(request.instances) > MOST_ENDPOINTS:
+            raise InvalidField("instances", f"are more than {MOST_ENDPOINTS}: use several requests")
+        keys = [key_from_request(endpoint, f"instances[{place}]") for place, endpoint in enumerate(request.instances)]
         accepted, refused = self._app.discover_many(keys)
         return pb.DiscoverManyResponse(accepted_count=accepted, refused=refused_to_proto(refused))
 
     async def Refresh(self, request: pb.RefreshRequest, context: Context) -> pb.RefreshResponse:
         """Probe one known instance."""
-        instance = await self._app.refresh(key_from_request(request.endpoint, "endpoint"))
+        instance = await self._app.refresh(key_from_request(request.instance, "instance"))
         return pb.RefreshResponse(instance=instance_to_proto(instance))
 
     async def Forget(self, request: pb.ForgetRequest, context: Context) -> pb.ForgetResponse:
         """Forget an instance."""
-        self._app.forget(key_from_request(request.endpoint, "endpoint"))
+        self._app.forget(key_from_request(request.instance, "instance"))
         return pb.ForgetResponse()
 
     async def AcknowledgeRewind(
         self, request: pb.AcknowledgeRewindRequest, context: Context
     ) -> pb.AcknowledgeRewindResponse:
-        self._app.acknowledge_rewind(key_from_request(request.endpoint, "endpoint"))
+        self._app.acknowledge_rewind(key_from_request(request.instance, "instance"))
         return pb.AcknowledgeRewindResponse()
 
     async def ForgetCluster(self, request: pb.ForgetClusterRequest, context: Context) -> pb.ForgetClusterResponse:
@@ -128,7 +128,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def GetInstance(self, request: pb.GetInstanceRequest, context: Context) -> pb.GetInstanceResponse:
         """Return one instance."""
-        instance = self._app.instance(key_from_request(request.endpoint, "endpoint"))
+        instance = self._app.instance(key_from_request(request.instance, "instance"))
         return pb.GetInstanceResponse(instance=instance_to_proto(instance))
 
     async def ListInstances(self, request: pb.ListInstancesRequest, context: Context) -> pb.ListInstancesResponse:
@@ -148,7 +148,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def Resolve(self, request: pb.ResolveRequest, context: Context) -> pb.ResolveResponse:
         """Return the addresses of a host name."""
-        key = key_from_request(request.endpoint, "endpoint")
+        key = key_from_request(request.instance, "instance")
         if request.connect and current_caller().role is Role.VIEWER:
             self._app.instance(key)  # Otherwise a viewer could scan ports of the network from this host.
         resolved = await self._resolver.resolve(key, connect=request.connect)
@@ -171,7 +171,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         """Return one page of the history."""
         size = page_size(request.page_size)
         query = HistoryQuery(
-            key=key_from_request(request.endpoint, "endpoint") if request.HasField("endpoint") else None,
+            key=key_from_request(request.instance, "instance") if request.instance else None,
             cluster_id=self._app.cluster_id(request.cluster),
             begin_time=time_from_request(request, "begin_time"),
             end_time=time_from_request(request, "end_time"),

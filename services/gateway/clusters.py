@@ -18,7 +18,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
-from services.gateway.directory import DirectoryFollower, PublishedPrimary, endpoint_text
+from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import doubt_about, possible_successors
 
 log = logging.getLogger(__name__)
@@ -115,7 +115,7 @@ class ClusterFollower:
         response: pb.GetTopologyResponse = await self._discovery.GetTopology(request, timeout=_TIMEOUT_S)
         if self.members is None:
             self._directory.notify_change()
-        self.members = {endpoint_text(member.endpoint): member for member in response.snapshot.instances}
+        self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
         return response.snapshot
 
     async def _verify(self, probe_s: float) -> None:
@@ -123,7 +123,7 @@ class ClusterFollower:
         members = self.members.values() if self.members else (await self._read()).instances
         began_at = time.monotonic()
         probes: list[Any] = [
-            self._discovery.Refresh(pb.RefreshRequest(endpoint=member.endpoint), timeout=probe_s)
+            self._discovery.Refresh(pb.RefreshRequest(instance=member.endpoint), timeout=probe_s)
             for member in possible_successors(self._primary, members)
         ]
         await asyncio.gather(*probes, return_exceptions=True)  # A failed probe shows in the readings.

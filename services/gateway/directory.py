@@ -15,7 +15,6 @@ import grpc
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc, journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.registry.client import RegistryClient
 from services.shared.registry.items import Registry
@@ -163,9 +162,9 @@ class DirectoryFollower:
             primary.cluster_id: PublishedPrimary(
                 primary.cluster_id,
                 primary.alias,
-                endpoint_text(primary.endpoint),
+                plain(primary.endpoint),
                 primary.epoch,
-                frozenset(endpoint_text(former.endpoint) for former in primary.former),
+                frozenset(plain(former.endpoint) for former in primary.former),
             )
             for primary in self._by_id.values()
         }
@@ -204,12 +203,7 @@ def _replaces_primary(recovery: recovery_pb2.Recovery) -> bool:
     Until it has chosen one, it may find that the old primary is alive and cannot be fenced, or that no replica may be
     promoted. Applications that still reach the old primary must not lose it to each of these attempts.
     """
-    return recovery.kind in _FAILOVERS and recovery.HasField("successor") and not recovery.error
-
-
-def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
-    """Return `host:port`, without brackets."""
-    return f"{endpoint.host}:{endpoint.port}"
+    return recovery.kind in _FAILOVERS and bool(recovery.successor) and not recovery.error
 
 
 def plain(instance: str) -> str:

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 
 from primacy.topology.v1 import topology_pb2
 
-from services.gateway.directory import PublishedPrimary, endpoint_text
+from services.gateway.directory import PublishedPrimary, plain
 
 
 def possible_successors(
@@ -46,13 +46,13 @@ def doubt_about(
     fresh = [member for member in members if member.reading.last_seen_time.ToDatetime(read_since.tzinfo) >= read_since]
     for member in successors:
         if _is_promoted(member):
-            return f"{endpoint_text(member.endpoint)} accepts writes and has no source"
+            return f"{plain(member.endpoint)} accepts writes and has no source"
         missed = member.reading.first_missed_time.ToDatetime(lost_before.tzinfo)
         if member not in fresh and not (member.reading.HasField("first_missed_time") and missed < lost_before):
-            return f"{endpoint_text(member.endpoint)} does not respond and may have been promoted"
+            return f"{plain(member.endpoint)} does not respond and may have been promoted"
     names = next((_names(member) for member in members if primary.endpoint in _names(member)), {primary.endpoint})
     is_followed = any(
-        channel.io_state == topology_pb2.THREAD_STATE_ON and endpoint_text(channel.source) in names
+        channel.io_state == topology_pb2.THREAD_STATE_ON and plain(channel.source) in names
         for member in fresh
         for channel in member.channels
     )
@@ -60,7 +60,7 @@ def doubt_about(
 
 
 def _names(member: topology_pb2.Instance) -> set[str]:
-    return {endpoint_text(endpoint) for endpoint in (member.endpoint, *member.other_endpoints)}
+    return {plain(endpoint) for endpoint in (member.endpoint, *member.other_endpoints)}
 
 
 def _is_replica(member: topology_pb2.Instance) -> bool:

@@ -230,7 +230,7 @@ class HealthMonitor:
         name = state.lasting_alias(cluster_id, cluster.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         if published:
-            health.primary.host, health.primary.port = published.endpoint.host, published.endpoint.port
+            health.primary = str(published.endpoint)
         if rehearsed and rehearsed.summary:
             health.rehearsal.CopyFrom(rehearsed.summary)
         return health

@@ -48,7 +48,7 @@ from services.shared.runtime.paging import MAX_PAGE_SIZE, Place, page_of
 from services.shared.runtime.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.trace_context import trace_metadata
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request, words_from_request
+from services.shared.topology.requests import key_from_request
 
 SERVICE_NAME: Final = "primacy.recovery.v1.RecoveryService"
 NOTIFICATION_SERVICE_NAME: Final = "primacy.recovery.v1.NotificationService"
@@ -151,11 +151,11 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         self._app = app
 
     async def Plan(self, request: pb.PlanRequest, context: Any) -> pb.PlanResponse:
-        target = key_from_request(request.target, "target") if request.HasField("target") else None
+        given = convert_requests.fields_from_request(request, "instance")
+        failed, target = given["instance"], given.get("target")
         kind = convert.kind_from_proto(request.kind)
         if request.kind and kind is None:
             raise InvalidField("kind", "is not known to this node")
-        failed = key_from_request(request.failed, "failed")
         if kind is RecoveryKind.RECONCILE:
             durability = values_of(Policy(durability=request.durability)).get("durability")
             plan = await self._app.requests.plan_durability(failed, durability)
@@ -164,57 +164,58 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return pb.PlanResponse(plan=convert.plan_to_proto(plan))
 
     async def StartRecovery(self, request: pb.StartRecoveryRequest, context: Any) -> pb.StartRecoveryResponse:
-        failed = key_from_request(request.failed, "failed")
-        with self._noting("StartRecovery", _who(request), instance=failed):
+        given = convert_requests.fields_from_request(request, "instance")
+        failed = given["instance"]
+        with self._noting("StartRecovery", given["owner"], instance=failed):
             recovery = await self._app.requests.start(
                 failed,
-                convert_requests.request_id_from_proto(request.request_id, "request_id"),
+                given["request_id"],
                 Terms(catch_up_timeout=convert_requests.timeout_from_proto(request), skip_hooks=request.skip_hooks),
-                _who(request),
+                given["owner"],
                 convert_requests.precondition_from_request(request),
             )
         return pb.StartRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartFailover(self, request: pb.StartFailoverRequest, context: Any) -> pb.StartFailoverResponse:
-        terms = convert_requests.terms_from_request(request)
-        kind = RecoveryKind.FORCED_FAILOVER if terms.target is None else RecoveryKind.FORCED_TAKEOVER
-        return pb.StartFailoverResponse(**await self._start_on(request, kind, terms))
+        kind = RecoveryKind.FORCED_TAKEOVER if request.target else RecoveryKind.FORCED_FAILOVER
+        return pb.StartFailoverResponse(**await self._start_on(request, kind))
 
     async def StartRejoin(self, request: pb.StartRejoinRequest, context: Any) -> pb.StartRejoinResponse:
-        instance = key_from_request(request.instance, "instance")
-        request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
-        with self._noting("StartRejoin", _who(request), instance=instance):
+        given = convert_requests.fields_from_request(request, "instance")
+        instance = given["instance"]
+        with self._noting("StartRejoin", given["owner"], instance=instance):
             recovery = await self._app.requests.start_rejoin(
-                instance, request_id, _who(request), convert_requests.precondition_from_request(request)
+                instance, given["request_id"], given["owner"], convert_requests.precondition_from_request(request)
             )
         return pb.StartRejoinResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartRebuild(self, request: pb.StartRebuildRequest, context: Any) -> pb.StartRebuildResponse:
-        instance, requests = key_from_request(request.instance, "instance"), self._app.requests
+        given = convert_requests.fields_from_request(request, "instance")
+        instance, requests = given["instance"], self._app.requests
         if request.validate_only:
             plan = await requests.plan_rebuild(instance, request.cluster)
             return pb.StartRebuildResponse(plan=convert.plan_to_proto(plan))
-        request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
         expected = convert_requests.precondition_from_request(request)
-        with self._noting("StartRebuild", _who(request), instance=instance):
-            recovery = await requests.start_rebuild(instance, request.cluster, request_id, _who(request), expected)
+        with self._noting("StartRebuild", given["owner"], instance=instance):
+            recovery = await requests.start_rebuild(
+                instance, request.cluster, given["request_id"], given["owner"], expected
+            )
         return pb.StartRebuildResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def StartSwitchover(self, request: pb.StartSwitchoverRequest, context: Any) -> pb.StartSwitchoverResponse:
-        terms = convert_requests.terms_from_request(request)
-        return pb.StartSwitchoverResponse(**await self._start_on(request, RecoveryKind.SWITCHOVER, terms))
+        return pb.StartSwitchoverResponse(**await self._start_on(request, RecoveryKind.SWITCHOVER))
 
     async def _start_on(
-        self, request: pb.StartFailoverRequest | pb.StartSwitchoverRequest, kind: RecoveryKind, terms: Terms
+        self, request: pb.StartFailoverRequest | pb.StartSwitchoverRequest, kind: RecoveryKind
     ) -> dict[str, Any]:
-        cluster = _required(request.cluster, "cluster", "the id of a cluster, or its exact alias")
+        given = convert_requests.fields_from_request(request, "cluster")
+        cluster, terms = request.cluster, convert_requests.terms_from_request(request)
         expected = convert_requests.precondition_from_request(request)
         if request.validate_only:
             return {"plan": convert.plan_to_proto(await self._app.requests.plan_on(cluster, kind, terms, expected))}
-        request_id = convert_requests.request_id_from_proto(request.request_id, "request_id")
-        with self._noting(type(request).__name__.removesuffix("Request"), _who(request), cluster=cluster):
+        with self._noting(type(request).__name__.removesuffix("Request"), given["owner"], cluster=cluster):
             recovery, plan = await self._app.requests.start_on(
-                cluster, kind, terms, request_id, _who(request), expected
+                cluster, kind, terms, given["request_id"], given["owner"], expected
             )
         return {
             "recovery": convert.recovery_to_proto(recovery),
@@ -234,10 +235,8 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             raise
 
     async def CancelRecovery(self, request: pb.CancelRecoveryRequest, context: Any) -> pb.CancelRecoveryResponse:
-        recovery_id = _required_id(request.recovery_id)
-        recovery = await self._app.requests.cancel(
-            recovery_id, _who(request), words_from_request(request.reason, "reason")
-        )
+        given = convert_requests.fields_from_request(request, "recovery_id")
+        recovery = await self._app.requests.cancel(_required_id(request.recovery_id), given["owner"], given["reason"])
         return pb.CancelRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def GetRecovery(self, request: pb.GetRecoveryRequest, context: Any) -> pb.GetRecoveryResponse:
@@ -260,7 +259,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def ListBlockers(self, request: pb.ListBlockersRequest, context: Any) -> pb.ListBlockersResponse:
         self._refer_to_leader(context)
-        blocked = self._app.blocked(request.cluster_id)
+        blocked = self._app.blocked(request.cluster)
         return pb.ListBlockersResponse(
             blocked=[convert.blocked_to_proto(blocked_finding) for blocked_finding in blocked]
         )
@@ -289,13 +288,9 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         return policy_pb.AcknowledgeResponse(count=count)
 
     async def GetPolicy(self, request: policy_pb.GetPolicyRequest, context: Any) -> policy_pb.GetPolicyResponse:
-        instance = key_from_request(request.instance, "instance") if request.HasField("instance") else None
+        instance = key_from_request(request.instance, "instance") if request.instance else None
         standing = self._app.decisions.standing(request.cluster, instance)
         return convert.standing_to_proto(standing)
-
-
-def _who(request: Any) -> str:
-    return words_from_request(request.requested_by, "requested_by") or "operator"
 
 
 def _required(text: str, field: str, meant: str) -> str:

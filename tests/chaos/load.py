@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from primacy.consensus.v1 import journal_pb2, primary_pb2, state_pb2
-from primacy.topology.v1 import topology_pb2
 
+from services.shared.topology.convert import key_from_proto
 from tests.chaos.group_client import GroupClient, NotDone, OutcomeOpen, Refused
 from tests.chaos.holders import Holder
 from tests.proof.history import History
@@ -91,7 +91,7 @@ class Load:
             request_id=new_id(),
             cluster_id=key,
             alias=key,
-            endpoint=topology_pb2.Endpoint(host=f"db{self._value}", port=3306),
+            endpoint=f"db{self._value}:3306",
             server_uuid=new_id(),
             recovery_id=new_id(),
         )
@@ -100,7 +100,7 @@ class Load:
             request.fencing_token = self._token
             return await member.state.PublishPrimary(request, timeout=within_s)
 
-        number = self._history.invoke(client, key, Write(request.endpoint.host))
+        number = self._history.invoke(client, key, Write(key_from_proto(request.endpoint).host))
         try:
             primary = (await asking.ask(publish)).primary
         except NotDone:
@@ -111,7 +111,7 @@ class Load:
             self._history.refused(number)
             self.told.unexpected[refused.reason] += 1
         else:
-            self._history.answered(number, Versioned(primary.endpoint.host, primary.epoch))
+            self._history.answered(number, Versioned(key_from_proto(primary.endpoint).host, primary.epoch))
             self.told.epochs[key].add(primary.epoch)
 
     async def _read_for_ever(self, client: int) -> None:
@@ -136,7 +136,7 @@ class Load:
         except (NotDone, OutcomeOpen):
             self._history.refused(number)  # A read changes nothing.
         else:
-            self._history.answered(number, Versioned(primary.endpoint.host, primary.epoch))
+            self._history.answered(number, Versioned(key_from_proto(primary.endpoint).host, primary.epoch))
 
     async def _recover_for_ever(self) -> None:
         asking = GroupClient(self._group)

@@ -10,7 +10,6 @@ import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2, registry_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.status import parse_error
@@ -33,13 +32,7 @@ PRIMARIES = "primacy.consensus.v1.PrimaryService"
 HEALTH = "grpc.health.v1.Health"
 ERROR_INFO = "google.rpc.ErrorInfo"
 BAD_REQUEST = "google.rpc.BadRequest"
-NOWHERE = {"host": "nowhere", "port": 3306}
-
-
-def endpoint(host_port: str) -> dict[str, Any]:
-    """Return an endpoint as JSON."""
-    host, _, port = host_port.rpartition(":")
-    return {"host": host, "port": int(port)}
+NOWHERE = "nowhere:3306"
 
 
 def reason(answer: Answer) -> tuple[str, str]:
@@ -85,12 +78,12 @@ async def test_topology_has_all_servers_and_their_edges_on_every_node(tool: Tool
     for node in (staging.leader, *staging.followers):
         (message,) = (await tool.call(node.discovery, f"{DISCOVERY}/GetTopology", {})).messages
         (cluster,) = message["snapshot"]["clusters"]
-        assert cluster["primary"] == endpoint(staging.primary)
-        instances = {each["endpoint"]["port"]: each for each in message["snapshot"]["instances"]}
-        assert set(instances) == {endpoint(each)["port"] for each in (staging.primary, *staging.replicas)}
+        assert cluster["primary"] == staging.primary
+        instances = {each["endpoint"]: each for each in message["snapshot"]["instances"]}
+        assert set(instances) == set((staging.primary, *staging.replicas))
         for replica in staging.replicas:
-            (channel,) = instances[endpoint(replica)["port"]]["channels"]
-            assert (channel["source"], channel["ioState"]) == (endpoint(staging.primary), "THREAD_STATE_ON")
+            (channel,) = instances[replica]["channels"]
+            assert (channel["source"], channel["ioState"]) == (staging.primary, "THREAD_STATE_ON")
 
 
 async def test_one_cluster_is_found_by_its_id_and_its_alias(tool: Tool, staging: Staging) -> None:
@@ -102,15 +95,15 @@ async def test_one_cluster_is_found_by_its_id_and_its_alias(tool: Tool, staging:
 
 
 async def test_instances_come_in_pages(tool: Tool, staging: Staging) -> None:
-    ports: list[int] = []
+    endpoints: list[int] = []
     request: dict[str, Any] = {"page_size": 2}
     while True:
         (page,) = (await tool.call(staging.leader.discovery, f"{DISCOVERY}/ListInstances", request)).messages
-        ports += [each["endpoint"]["port"] for each in page["instances"]]
+        endpoints += [each["endpoint"] for each in page["instances"]]
         if not page.get("nextPageToken"):
             break
         request["page_token"] = page["nextPageToken"]
-    assert ports == sorted(endpoint(each)["port"] for each in (staging.primary, *staging.replicas))
+    assert endpoints == sorted(each for each in (staging.primary, *staging.replicas))
 
 
 async def test_a_watch_of_the_topology_begins_with_a_snapshot_and_shows_life(tool: Tool, staging: Staging) -> None:
@@ -135,7 +128,7 @@ async def test_a_watch_of_findings_of_a_healthy_topology_is_quiet(tool: Tool, st
 
 
 async def test_explain_shows_the_rules_of_a_healthy_primary(tool: Tool, staging: Staging) -> None:
-    request = {"instance": endpoint(staging.primary)}
+    request = {"instance": staging.primary}
     (message,) = (await tool.call(staging.leader.analysis, f"{ANALYSIS}/Explain", request)).messages
     (explanation,) = message["explanations"]
     assert explanation["finding"]["kind"] == "FINDING_KIND_NO_PROBLEM"
@@ -145,10 +138,10 @@ async def test_explain_shows_the_rules_of_a_healthy_primary(tool: Tool, staging:
 
 
 async def test_a_plan_names_a_candidate_and_what_would_be_done_without_secrets(tool: Tool, staging: Staging) -> None:
-    request = {"failed": endpoint(staging.primary)}
+    request = {"instance": staging.primary}
     answer = await tool.call(staging.leader.recovery, f"{RECOVERY}/Plan", request)
     plan = answer.messages[0]["plan"]
-    assert plan["chosen"] in [endpoint(replica) for replica in staging.replicas]
+    assert plan["chosen"] in list(staging.replicas)
     assert {candidate["verdict"] for candidate in plan["candidates"]} >= {"CANDIDATE_VERDICT_CHOSEN"}
     assert all(candidate["reason"] for candidate in plan["candidates"])
     assert any(step.get("statements") for step in plan["steps"])
@@ -156,12 +149,12 @@ async def test_a_plan_names_a_candidate_and_what_would_be_done_without_secrets(t
 
 
 async def test_a_plan_changes_nothing(tool: Tool, staging: Staging) -> None:
-    request = {"failed": endpoint(staging.primary)}
+    request = {"instance": staging.primary}
     assert (await tool.call(staging.leader.recovery, f"{RECOVERY}/Plan", request)).code == "ok"
     (listed,) = (await tool.call(staging.leader.recovery, f"{RECOVERY}/ListRecoveries", {})).messages
     assert listed.get("recoveries", []) == []
     (refreshed,) = (
-        await tool.call(staging.leader.discovery, f"{DISCOVERY}/Refresh", {"endpoint": endpoint(staging.primary)})
+        await tool.call(staging.leader.discovery, f"{DISCOVERY}/Refresh", {"instance": staging.primary})
     ).messages
     assert refreshed["instance"]["readOnly"] is False
 
@@ -170,13 +163,13 @@ async def test_every_node_knows_the_primary_and_its_epoch(tool: Tool, staging: S
     for node in (staging.leader, *staging.followers):
         (message,) = (await tool.call(node.consensus, f"{PRIMARIES}/ListPrimaries", {})).messages
         (primary,) = message["primaries"]
-        assert (primary["endpoint"], primary["epoch"]) == (endpoint(staging.primary), "1")
+        assert (primary["endpoint"], primary["epoch"]) == (staging.primary, "1")
 
 
 async def test_a_watch_of_the_directory_begins_with_all_primaries_and_shows_life(tool: Tool, staging: Staging) -> None:
     answer = await tool.call(staging.followers[0].consensus, f"{PRIMARIES}/WatchPrimaries", {}, within_s=8)
     assert answer.code == "deadline_exceeded"
-    assert endpoint(staging.primary) in [each["endpoint"] for each in answer.messages[0]["changed"]]
+    assert staging.primary in [each["endpoint"] for each in answer.messages[0]["changed"]]
     assert len(answer.messages) >= 2
 
 
@@ -189,7 +182,7 @@ async def test_one_member_is_known_as_the_leader_to_all(tool: Tool, staging: Sta
 
 
 async def test_a_malformed_field_is_named(tool: Tool, staging: Staging) -> None:
-    answer = await tool.call(staging.leader.discovery, f"{DISCOVERY}/Discover", {"endpoint": {"port": 1}})
+    answer = await tool.call(staging.leader.discovery, f"{DISCOVERY}/Discover", {"instance": ":1"})
     assert reason(answer) == ("invalid_argument", "INVALID_FIELD")
     assert answer.details[ERROR_INFO]["domain"] == "discovery.primacy"
     (violation,) = answer.details[BAD_REQUEST]["fieldViolations"]
@@ -217,7 +210,7 @@ async def test_a_page_token_from_elsewhere_is_refused(tool: Tool, staging: Stagi
     ("service", "method", "request_", "expected"),
     [
         pytest.param(
-            "discovery", f"{DISCOVERY}/GetInstance", {"endpoint": NOWHERE}, "INSTANCE_UNKNOWN", id="discovery-instance"
+            "discovery", f"{DISCOVERY}/GetInstance", {"instance": NOWHERE}, "INSTANCE_UNKNOWN", id="discovery-instance"
         ),
         pytest.param(
             "discovery", f"{DISCOVERY}/GetTopology", {"cluster": "x"}, "CLUSTER_UNKNOWN", id="discovery-cluster"
@@ -228,7 +221,7 @@ async def test_a_page_token_from_elsewhere_is_refused(tool: Tool, staging: Stagi
         pytest.param(
             "analysis", f"{ANALYSIS}/ListFindings", {"cluster": "x"}, "CLUSTER_UNKNOWN", id="analysis-cluster"
         ),
-        pytest.param("recovery", f"{RECOVERY}/Plan", {"failed": NOWHERE}, "INSTANCE_UNKNOWN", id="recovery-instance"),
+        pytest.param("recovery", f"{RECOVERY}/Plan", {"instance": NOWHERE}, "INSTANCE_UNKNOWN", id="recovery-instance"),
         pytest.param(
             "recovery",
             f"{RECOVERY}/GetRecovery",
@@ -263,20 +256,20 @@ async def test_a_follower_grants_no_lease_and_names_the_leader(tool: Tool, stagi
 
 
 async def test_a_follower_has_the_leader_answer(tool: Tool, staging: Staging) -> None:
-    request = {"failed": endpoint(staging.primary), "requested_by": "contract"}
+    request = {"instance": staging.primary, "owner": "contract"}
     answer = await tool.call(staging.followers[0].recovery, f"{RECOVERY}/StartRecovery", request)
     assert reason(answer) == ("failed_precondition", "NO_ACTIONABLE_FINDING")
 
 
 async def test_a_follower_names_the_leader_to_who_wants_that(tool: Tool, staging: Staging) -> None:
-    request, headers = {"failed": endpoint(staging.primary), "requested_by": "contract"}, ["primacy-forward: never"]
+    request, headers = {"instance": staging.primary, "owner": "contract"}, ["primacy-forward: never"]
     answer = await tool.call(staging.followers[0].recovery, f"{RECOVERY}/StartRecovery", request, headers=headers)
     assert reason(answer) == ("failed_precondition", "NOT_LEADER")
     assert answer.details[ERROR_INFO]["metadata"]["endpoint"] == staging.leader.recovery
 
 
 async def test_a_healthy_primary_is_not_recovered_from(tool: Tool, staging: Staging) -> None:
-    request = {"failed": endpoint(staging.primary), "requested_by": "contract"}
+    request = {"instance": staging.primary, "owner": "contract"}
     answer = await tool.call(staging.leader.recovery, f"{RECOVERY}/StartRecovery", request)
     assert reason(answer) == ("failed_precondition", "NO_ACTIONABLE_FINDING")
     (listed,) = (await tool.call(staging.leader.recovery, f"{RECOVERY}/ListRecoveries", {})).messages
@@ -293,7 +286,7 @@ async def assert_refused(call: Awaitable[Any], role: str) -> None:
 @needs_root
 async def test_neither_the_off_switch_nor_a_switchover_is_open_to_another_unix_user(staging: Staging) -> None:
     host, _, port = staging.replicas[0].rpartition(":")
-    target = topology_pb2.Endpoint(host=host, port=int(port))
+    target = f"{host}:{int(port)}"
     for node in (staging.leader, staging.followers[0]):
         async with relay_of(NOBODY, node.consensus) as endpoint, open_channel(endpoint) as channel:
             group = consensus_pb2_grpc.GroupServiceStub(channel)

@@ -22,7 +22,7 @@ from tests.faults.outcome import Outcome
 from tests.support.eventually import eventually
 from tests.support.sites import SQL_ERRORS, Server, Sites
 from tests.support.sites.application import Write
-from tests.support.sites.node import Api, NodeUnavailable, endpoint_text, verdict_word
+from tests.support.sites.node import Api, NodeUnavailable, verdict_word
 
 EVIDENCE_S: Final = 12.0
 """How long a claim may be out of date: two probes at the default interval, and a margin."""
@@ -50,7 +50,7 @@ class History:
 
 def finding_text(finding: analysis_pb2.Finding) -> str:
     kind = analysis_pb2.FindingKind.Name(finding.kind).removeprefix("FINDING_KIND_")
-    return f"{kind} of {endpoint_text(finding.instance)}"
+    return f"{kind} of {finding.instance}"
 
 
 class Checker:
@@ -254,9 +254,7 @@ class Checker:
         # Rows on a writer that a critical finding names are not lost silently: an operator decides about them.
         findings = await self._sites.call(Api.findings) if lost and self._manual else ()
         self._rivals |= {
-            endpoint_text(finding.instance)
-            for finding in findings
-            if finding.kind == analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER
+            finding.instance for finding in findings if finding.kind == analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER
         }
         lost = [write for write in lost if write.server not in self._rivals]
         for violation, evidence in judge_loss(lost, promotions, history.restarts).items():
@@ -282,7 +280,7 @@ class Checker:
         running = ""
         for recovery in reversed(await self._sites.call(Api.recoveries)):
             kind = recovery_pb2.RecoveryKind.Name(recovery.kind).removeprefix("RECOVERY_KIND_")
-            title = f"recovery {kind} of {endpoint_text(recovery.failed)}"
+            title = f"recovery {kind} of {recovery.instance}"
             if not recovery.HasField("end_time"):
                 running = f"{title} still runs"
             elif recovery.recovery_id not in self._history.recovery_ids:
@@ -293,10 +291,10 @@ class Checker:
     def _record(self, recovery: recovery_pb2.Recovery, title: str) -> None:
         end_time = recovery.end_time.ToNanoseconds() / 1e9
         event = f"{title}: {recovery_pb2.Recovery.State.Name(recovery.state).removeprefix('STATE_')} {recovery.error}"
-        if recovery.epoch and recovery.HasField("successor") and recovery.successor != recovery.failed:
+        if recovery.epoch and recovery.successor and recovery.successor != recovery.instance:
             promotion = Promotion(
-                endpoint_text(recovery.failed),
-                endpoint_text(recovery.successor),
+                recovery.instance,
+                recovery.successor,
                 recovery.start_time.ToNanoseconds() / 1e9,
                 end_time,
                 self._limit(recovery.loss),

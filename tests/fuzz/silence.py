@@ -19,7 +19,6 @@ from typing import Final
 import grpc
 from primacy.consensus.v1 import consensus_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from tests.fuzz.attacks import ANSWERED, LEFT_OPEN, Target, connect, refusal_of, silent_streams
 from tests.fuzz.campaign import GROWTH_KB, resident_kb, target_of
@@ -216,7 +215,7 @@ async def _fall_silent(target: Target, count: int, found: Silence) -> None:
 
 async def _write(leader: MemberProcess, found: Silence) -> None:
     """Have the leader commit one entry after the other, until cancelled."""
-    instance = topology_pb2.Endpoint(host="db1", port=3306)
+    instance = "db1:3306"
     while True:
         request = pb.SetTagRequest(instance=instance, name="rack", owner="fuzz", reason="silence", request_id=new_id())
         begun = time.monotonic()

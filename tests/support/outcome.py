@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 import grpc
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
@@ -15,11 +14,6 @@ from tests.support.lab import Fleet, LabInstance
 from tests.support.suite import Suite, SuiteNode
 
 ENDED_WELL = (recovery_pb2.Recovery.STATE_SUCCEEDED, recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES)
-
-
-def name_of(endpoint: topology_pb2.Endpoint) -> str:
-    """Return `host:port`."""
-    return f"{endpoint.host}:{endpoint.port}"
 
 
 async def is_writable(instance: LabInstance) -> bool:
@@ -46,7 +40,7 @@ async def source_of(instance: LabInstance) -> str:
 async def recovery_of(node: SuiteNode, failed: LabInstance) -> recovery_pb2.Recovery | None:
     """Return the newest recovery of a dead primary that a node knows, or None."""
     for recovery in await node.recoveries():
-        if name_of(recovery.failed) == failed.endpoint and recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY:
+        if recovery.instance == failed.endpoint and recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY:
             return recovery
     return None
 
@@ -71,9 +65,9 @@ async def assert_failed_over(suite: Suite, fleet: Fleet, failed: LabInstance) ->
     recovery = await ended_recovery(suite, failed)
     assert recovery.state in ENDED_WELL, recovery
     others = [instance for instance in fleet if instance is not failed]
-    successor = next(instance for instance in others if instance.endpoint == name_of(recovery.successor))
+    successor = next(instance for instance in others if instance.endpoint == recovery.successor)
     assert await writable(others) == [successor]
-    lost = {name_of(endpoint) for endpoint in recovery.lost_replicas}
+    lost = set(recovery.lost_replicas)
     for replica in others:
         if replica is not successor and replica.endpoint not in lost:
             assert await source_of(replica) != "", f"{replica.name} follows nobody, and nobody says so"

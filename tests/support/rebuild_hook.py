@@ -49,7 +49,7 @@ async def rebuild_hook(listener: socket.socket, host_at: Callable[[str], Databas
         with contextlib.closing(writer):
             (length,) = re.findall(rb"Content-Length: (\d+)", await reader.readuntil(b"\r\n\r\n"))
             event = json.loads(await reader.readexactly(int(length)))
-            server, donor = (host_at("{host}:{port}".format(**event[role])) for role in ("failed", "donor"))
+            server, donor = (host_at(event[role]) for role in ("instance", "donor"))
             async with one_at_a_time:
                 with tempfile.TemporaryDirectory() as directory:
                     writer.write(await _run_example(Path(directory), server, donor, programs))

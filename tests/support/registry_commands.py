@@ -22,7 +22,7 @@ def begin_downtime(
     origin: Origin, scope: str, begin_ms: int | None = None, end_ms: int | None = None, duration_ms: int | None = None
 ) -> PutItem:
     """Return the command for a downtime of `instance:HOST:PORT` or `cluster:ID`."""
-    item = pb.Downtime(target=pb.Target(**_subject(scope)))
+    item = pb.Downtime(**_subject(scope))
     return put(origin, "downtime", scope, item, begin_ms=begin_ms, end_ms=end_ms, duration_ms=duration_ms)
 
 
@@ -33,7 +33,7 @@ def end_downtime(origin: Origin, scope: str) -> RemoveItem:
 
 def begin_maintenance(origin: Origin, scope: str, duration_ms: int, maintenance_id: int = 0) -> PutItem:
     """Return the command for a maintenance, or to prolong one."""
-    item = pb.Maintenance(target=pb.Target(**_subject(scope)))
+    item = pb.Maintenance(**_subject(scope))
     return put(origin, "maintenance", scope, item, duration_ms=duration_ms, create_index=maintenance_id)
 
 
@@ -129,10 +129,10 @@ def delete_setting(origin: Origin, name: str) -> RemoveItem:
     return RemoveItem(origin, "setting", name)
 
 
-def endpoint(instance: str) -> topology_pb2.Endpoint:
+def endpoint(instance: str) -> str:
     """Return the endpoint `host:port`."""
     host, _, port = instance.rpartition(":")
-    return topology_pb2.Endpoint(host=host, port=int(port))
+    return f"{host}:{int(port)}"
 
 
 def _subject(scope: str) -> dict[str, Any]:

@@ -42,14 +42,12 @@ def written(owner: str = "", reason: str = "", log_index: int = 0, time: datetim
 
 def downtime_item(scope: Scope, begin: datetime, end: datetime, by: pb.Written = _NOBODY) -> pb.Downtime:
     """Return a downtime."""
-    return pb.Downtime(target=_target(scope), begin_time=time_to_proto(begin), end_time=time_to_proto(end), written=by)
+    return pb.Downtime(**_subject(scope), begin_time=time_to_proto(begin), end_time=time_to_proto(end), written=by)
 
 
 def maintenance_item(scope: Scope, begin: datetime, end: datetime, by: pb.Written = _NOBODY) -> pb.Maintenance:
     """Return a maintenance."""
-    return pb.Maintenance(
-        target=_target(scope), begin_time=time_to_proto(begin), end_time=time_to_proto(end), written=by
-    )
+    return pb.Maintenance(**_subject(scope), begin_time=time_to_proto(begin), end_time=time_to_proto(end), written=by)
 
 
 def rule_item(instance: InstanceKey, rule: PromotionRule, by: pb.Written = _NOBODY) -> pb.InstancePromotionRule:
@@ -64,7 +62,7 @@ def tag_item(instance: InstanceKey, name: str, value: str = "") -> pb.Tag:
 
 def pool_item(name: str, instances: Iterable[InstanceKey]) -> pb.Pool:
     """Return a pool."""
-    return pb.Pool(name=name, instances=[pb.Target(instance=key_to_proto(each)).instance for each in instances])
+    return pb.Pool(name=name, instances=[str(key) for key in instances])
 
 
 def setting_item(name: str, value: str, by: pb.Written = _NOBODY) -> pb.Setting:
@@ -88,10 +86,6 @@ def policy_item(
         pb.Policy(expire_time=time_to_proto(expire_time), written=by, **(_subject(scope) or {"fleet": True}))
     )
     return policy
-
-
-def _target(scope: Scope) -> pb.Target:
-    return pb.Target(**_subject(scope))
 
 
 def _subject(scope: Scope) -> dict[str, Any]:

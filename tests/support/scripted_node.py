@@ -22,6 +22,7 @@ from services.gateway.__main__ import serving
 from services.gateway.rpc import Method, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import server_credentials
+from services.shared.topology.convert import key_from_proto
 
 _PROGRESS_S: Final = 1.0
 
@@ -32,7 +33,7 @@ def cluster_named(name: str, replicas: int, version: str = "9.7.4", domain: str 
     found: list[pb.Instance] = []
     for number in range(1, replicas + 2):
         instance = pb.Instance(
-            endpoint=pb.Endpoint(host=f"{name}-{number}{domain}", port=3306),
+            endpoint=f"{name}-{number}{domain}:3306",
             server_uuid=str(uuid5(NAMESPACE_DNS, f"{name}-{number}")),
             cluster_id=cluster_id,
             flavor=pb.FLAVOR_MYSQL,
@@ -47,7 +48,7 @@ def cluster_named(name: str, replicas: int, version: str = "9.7.4", domain: str 
             )
         else:
             channel = instance.channels.add(io_state=pb.THREAD_STATE_ON, sql_state=pb.THREAD_STATE_ON)
-            channel.source.CopyFrom(found[0].endpoint)
+            channel.source = found[0].endpoint
             channel.gtid_positioning = True
             channel.lag.FromSeconds(0)
             instance.semi_sync.replica_enabled = True
@@ -72,7 +73,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
     """
 
     def __init__(self, instances: Iterable[pb.Instance]) -> None:
-        self.instances = {each.endpoint.host: each for each in instances}
+        self.instances = {key_from_proto(each.endpoint).host: each for each in instances}
         self.member = consensus_pb2.Member(member_id=1, name="node1")
         self.answers: dict[str, Callable[[Any], Message]] = {"GetStatus": self._status}
         self._fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_HEALTHY)
@@ -96,7 +97,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
 
     def change(self, *changed: pb.Instance) -> None:
         """Let instances have another state."""
-        self.instances |= {each.endpoint.host: each for each in changed}
+        self.instances |= {key_from_proto(each.endpoint).host: each for each in changed}
         delta = discovery_pb2.TopologyDelta(changed_instances=changed)
         self.send("WatchTopology", discovery_pb2.WatchTopologyResponse(revision=2, delta=delta))
 
@@ -168,7 +169,11 @@ class ScriptedNode(grpc.GenericRpcHandler):
 
     def _snapshot(self) -> Message:
         clusters = [
-            pb.Cluster(cluster_id=cluster_id, alias=each.endpoint.host.rpartition("-")[0], primary=each.endpoint)
+            pb.Cluster(
+                cluster_id=cluster_id,
+                alias=key_from_proto(each.endpoint).host.rpartition("-")[0],
+                primary=each.endpoint,
+            )
             for cluster_id, each in self._primaries_by_id().items()
         ]
         part = pb.TopologySnapshot(revision=1, clusters=clusters, instances=self.instances.values())

@@ -46,7 +46,7 @@ class RoutingNode(ScriptedNode):
 
     def fail_over(self, chosen: int | None = None) -> None:
         """Report an open failover of the primary."""
-        successor = None if chosen is None else pb.Endpoint(host=self._host, port=chosen)
+        successor = "" if chosen is None else f"{self._host}:{chosen}"
         data = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, successor=successor)
         record = journal_pb2.RecoveryRecord(
             recovery_id="1", failed_instance=f"{self._host}:{self._primary}", open=True, data=data.SerializeToString()
@@ -54,7 +54,7 @@ class RoutingNode(ScriptedNode):
         self.send("WatchRecords", journal_pb2.WatchRecordsResponse(changed=[record]))
 
     def _primaries(self) -> Message:
-        endpoint = pb.Endpoint(host=self._host, port=self._primary)
+        endpoint = f"{self._host}:{self._primary}"
         primary = primary_pb2.Primary(cluster_id="c1", alias=CLUSTER, endpoint=endpoint, epoch=self._epoch)
         return primary_pb2.WatchPrimariesResponse(changed=[primary], staleness=self._staleness())
 
@@ -73,10 +73,10 @@ class RoutingNode(ScriptedNode):
         snapshot = pb.TopologySnapshot()
         snapshot.snapshot_time.GetCurrentTime()
         for port in self.ports:
-            member = snapshot.instances.add(endpoint=pb.Endpoint(host=self._host, port=port))
+            member = snapshot.instances.add(endpoint=f"{self._host}:{port}")
             if port not in self.unreachable:
                 member.reading.CopyFrom(pb.Reading(last_check_valid=True, last_seen_time=snapshot.snapshot_time))
             if port != self._primary:
-                source, on = pb.Endpoint(host=self._host, port=self._primary), pb.THREAD_STATE_ON
+                source, on = f"{self._host}:{self._primary}", pb.THREAD_STATE_ON
                 member.channels.add(source=source, io_state=on, sql_state=on, lag=timedelta())
         return discovery_pb2.GetTopologyResponse(snapshot=snapshot)

@@ -188,7 +188,7 @@ class SuiteNode:
     async def instances(self) -> dict[str, topology_pb2.Instance]:
         """Return what it knows of every instance, by `host:port`."""
         answer = await self.discovery.GetTopology(discovery_pb2.GetTopologyRequest(), timeout=_CALL_TIMEOUT_S)
-        return {f"{each.endpoint.host}:{each.endpoint.port}": each for each in answer.snapshot.instances}
+        return {each.endpoint: each for each in answer.snapshot.instances}
 
     async def findings(self) -> list[analysis_pb2.Finding]:
         """Return its findings."""
@@ -221,7 +221,7 @@ class SuiteNode:
     async def primaries(self) -> dict[str, primary_pb2.Primary]:
         """Return its copy of the directory, by `host:port` of the primary."""
         answer = await self.primary_service.ListPrimaries(primary_pb2.ListPrimariesRequest(), timeout=_CALL_TIMEOUT_S)
-        return {f"{each.endpoint.host}:{each.endpoint.port}": each for each in answer.primaries}
+        return {each.endpoint: each for each in answer.primaries}
 
     async def knows(self, fleet: Fleet, primary: LabInstance | None = None) -> bool:
         """Return whether it has read the whole fleet, without problems, and has its primary in the directory.
@@ -351,8 +351,8 @@ class Suite:
 
     async def discover(self, instance: LabInstance) -> None:
         """Let every running node discover a topology from one of its servers."""
-        endpoint = topology_pb2.Endpoint(host=instance.host, port=instance.port)
-        request = discovery_pb2.DiscoverRequest(endpoint=endpoint)
+        endpoint = instance.endpoint
+        request = discovery_pb2.DiscoverRequest(instance=endpoint)
 
         async def on_every_node() -> bool:
             await asyncio.gather(*(node.discovery.Discover(request, timeout=30) for node in self.running))
@@ -363,9 +363,7 @@ class Suite:
     async def forget(self, fleet: Fleet) -> None:
         """Let every running node forget the servers of a fleet."""
         for instance in fleet:
-            request = discovery_pb2.ForgetRequest(
-                endpoint=topology_pb2.Endpoint(host=instance.host, port=instance.port)
-            )
+            request = discovery_pb2.ForgetRequest(instance=instance.endpoint)
             for node in self.running:
                 with contextlib.suppress(grpc.aio.AioRpcError):
                     await node.discovery.Forget(request, timeout=_CALL_TIMEOUT_S)

@@ -15,7 +15,7 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.description import is_pending, place_of, remedy, severity_of
 from services.analysis.core.kinds import Claim, NoticeKind, code_of
-from services.analysis.core.model import Finding, Reported, endpoint_of
+from services.analysis.core.model import Finding, Reported
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
 from services.shared.registry.policy import value_text
@@ -239,7 +239,7 @@ class Conditions:
             reason="no-evidence",
             evidence=_about(gap.instance, gap.text),
             remedy=gap.remedy or f"`primacy explain {gap.instance}` shows its last reading",
-            instance=endpoint_of(gap.instance) if gap.instance else None,
+            instance=str(gap.instance) if gap.instance else "",
             severity=pb.SEVERITY_WARNING,
             accepted=how,
             pending=pending,
@@ -278,7 +278,7 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
         reason=code_of(finding.kind),
         evidence=_about(finding.instance, text),
         remedy=advice,
-        instance=endpoint_of(finding.instance),
+        instance=str(finding.instance),
         severity=pb.Severity.Value(f"SEVERITY_{severity_of(finding).name}"),
         accepted=how,
         pending=is_pending(finding, now),

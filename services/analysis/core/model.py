@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
-from primacy.topology.v1.topology_pb2 import Endpoint
 
 from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
@@ -22,10 +21,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.snapshot import Cluster
-
-
-def endpoint_of(key: InstanceKey) -> Endpoint:
-    return Endpoint(host=key.host, port=key.port)
 
 
 @dataclass(frozen=True, slots=True)

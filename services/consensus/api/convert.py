@@ -14,7 +14,6 @@ from typing import Final
 from google.protobuf import duration_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, lease_pb2, primary_pb2, state_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
@@ -33,6 +32,7 @@ from services.consensus.core.state.recovery_record import Acknowledgement, Hold,
 from services.consensus.lease_holders import Validity
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import duration_from_proto, mapping, milliseconds_to_time
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.requests import key_from_request
 
 MAX_DATA_BYTES: Final = 256 * 1024
@@ -247,14 +247,14 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
         published_alias=primary.alias,
         host=primary.host,
         port=primary.port,
-        endpoint=topology_pb2.Endpoint(host=primary.host, port=primary.port),
+        endpoint=str(InstanceKey(primary.host, primary.port)),
         server_uuid=primary.server_uuid,
         epoch=primary.epoch,
         publish_time=milliseconds_to_time(primary.publish_ms),
         recovery_id=primary.recovery_id,
         former=[
             primary_pb2.FormerPrimary(
-                endpoint=topology_pb2.Endpoint(host=former.host, port=former.port),
+                endpoint=str(InstanceKey(former.host, former.port)),
                 server_uuid=former.server_uuid,
                 epoch=former.epoch,
             )

@@ -18,23 +18,22 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.consensus.v1 import registry_pb2 as pb
-from primacy.topology.v1.topology_pb2 import Endpoint
 
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
 from services.consensus.core.state.commands import Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import FLEET, MAX_DOWNTIME_MS, MESSAGES, Item, cluster_key, instance_key
 from services.shared.registry.policy import invalid_fields, values_of
 from services.shared.registry.settings import objection_to
-from services.shared.runtime.errors import InvalidField
-from services.shared.topology.convert import key_from_proto, key_to_proto
+from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.topology.instance import is_endpoint
-from services.shared.topology.requests import key_from_request, words_from_request
+from services.shared.topology.requests import SERVER_FIELDS, key_from_request, words_from_request
 
 MAX_REASON: Final = 1_000
 DAY_MS: Final = 24 * 3_600 * 1_000
@@ -75,8 +74,8 @@ class Kind:
 def _check_policy(policy: pb.Policy) -> None:
     if not values_of(policy):
         raise InvalidField("policy", "sets nothing; delete it instead")
-    for name, problem in invalid_fields(policy):
-        raise InvalidField(f"policy.{name}", problem)
+    if violations := [(f"policy.{name}", problem) for name, problem in invalid_fields(policy)]:
+        raise InvalidField(*violations[0], tuple(violations[1:]))
 
 
 def _check_cluster_name(name: pb.ClusterName) -> None:
@@ -93,8 +92,8 @@ def _check_setting(setting: pb.Setting) -> None:
 KINDS: Final[Mapping[str, Kind]] = {
     kind.name: kind
     for kind in (
-        Kind("downtime", ("target",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=MAX_DOWNTIME_MS),
-        Kind("maintenance", ("target",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=30 * DAY_MS),
+        Kind("downtime", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=MAX_DOWNTIME_MS),
+        Kind("maintenance", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=30 * DAY_MS),
         Kind("promotion_rule", ("instance",), required=("rule",)),
         Kind("tag", ("instance", "name")),
         Kind("server_key", ("instance",), required=("fingerprint",)),
@@ -129,33 +128,44 @@ def put_from_request(kind: Kind, request: Any) -> PutItem:
     duration = _given(request, "duration") or _given(request, "expire_after")
     if end is not None and duration is not None:
         raise InvalidField("duration", "excludes `end_time`")
-    origin = _origin(request, reason_required=kind.reason_required)
-    item = item_from_request(kind, request, (*kind.key, *kind.required))
-    kind.check(item)
     name = "duration" if hasattr(request, "duration") else "expire_after"
+    parts = parse_all(
+        origin=lambda: _origin(request, reason_required=kind.reason_required),
+        item=lambda: _complete_item(kind, request),
+        begin_ms=lambda: None if begin is None else _time_ms(begin, "begin_time"),
+        end_ms=lambda: None if end is None else _time_ms(end, "end_time"),
+        duration_ms=lambda: kind.duration_ms if duration is None else _duration_ms(duration, name, kind.longest_ms),
+    )
     return PutItem(
-        origin,
+        parts["origin"],
         kind.name,
-        key_of(kind, item),
-        item.SerializeToString(deterministic=True),
-        None if begin is None else _time_ms(begin, "begin_time"),
-        None if end is None else _time_ms(end, "end_time"),
-        kind.duration_ms if duration is None else _duration_ms(duration, name, kind.longest_ms),
+        key_of(kind, parts["item"]),
+        parts["item"].SerializeToString(deterministic=True),
+        parts["begin_ms"],
+        parts["end_ms"],
+        parts["duration_ms"],
         getattr(request, "maintenance_id", 0),
     )
 
 
+def _complete_item(kind: Kind, request: Any) -> Any:
+    item = item_from_request(kind, request, (*kind.key, *kind.required))
+    kind.check(item)
+    return item
+
+
 def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
     """Return the command of a request that deletes an item, or raise `InvalidField`."""
-    key = key_of(kind, item_from_request(kind, request, kind.key))
-    return RemoveItem(_origin(request), kind.name, key, getattr(request, "maintenance_id", 0))
+    parts = parse_all(origin=lambda: _origin(request), item=lambda: item_from_request(kind, request, kind.key))
+    return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), getattr(request, "maintenance_id", 0))
 
 
 def filter_from_request(request: Any) -> Callable[[Item], bool]:
     """Return the filter of a list request: items must equal it in all fields that it sets. May raise `InvalidField`."""
     given = [(field, value) for field, value in request.ListFields() if field.name not in _PAGING]
     wanted = {
-        field.name: value if isinstance(value, str) else _canonical(field, value, field.name) for field, value in given
+        field.name: _canonical(field, value, field.name) if field.name in ("instance", "cluster_id") else value
+        for field, value in given
     }
 
     def selects(item: Item) -> bool:
@@ -173,17 +183,23 @@ def item_from_request(kind: Kind, request: Any, required: Collection[str]) -> An
     whole = kind.name in request.DESCRIPTOR.fields_by_name  # As in `SetPolicyRequest`; others have the fields.
     source, path = (getattr(request, kind.name), f"{kind.name}.") if whole else (request, "")
     given = {field.name for field, _ in source.ListFields()} - Item.FROM_LOG
-    values = {
-        field.name: _canonical(
-            field, getattr(source, field.name), path + field.name, kind.longest_text, required=field.name in required
+    parsers = {
+        field.name: partial(
+            _canonical,
+            field,
+            getattr(source, field.name),
+            path + field.name,
+            kind.longest_text,
+            required=field.name in required,
         )
         for field in message.DESCRIPTOR.fields
         if field.name in given or field.name in required
     }
-    for name in message.DESCRIPTOR.oneofs_by_name:
-        if name in required and source.WhichOneof(name) is None:
-            raise InvalidField(kind.name, f"requires a {name}: the fleet, a cluster or an instance")
-    return type(message)(**values)
+    if "scope" in required and source.WhichOneof("scope") is None:
+        if whole:
+            raise InvalidField(kind.name, "requires a scope: the fleet, a cluster or an instance")
+        raise InvalidField("instance", "is required, or `cluster_id`")
+    return type(message)(**parse_all(**parsers))
 
 
 def key_of(kind: Kind, item: Any) -> str:
@@ -191,22 +207,18 @@ def key_of(kind: Kind, item: Any) -> str:
     return " ".join(_key_part(getattr(item, name, item)) for name in kind.key)
 
 
-def subjects_of(item: Any) -> tuple[list[Endpoint], str]:
+def subjects_of(item: Any) -> tuple[list[str], str]:
     """Return the instances and the cluster that an item is about."""
-    subject = getattr(item, "target", item)
-    known = subject.DESCRIPTOR.fields_by_name
-    single = [subject.instance] if "instance" in known and subject.HasField("instance") else []
-    return [*single, *getattr(item, "instances", ())], getattr(subject, "cluster_id", "")
+    instances = (getattr(item, "instance", ""), *getattr(item, "instances", ()))
+    return [instance for instance in instances if instance], getattr(item, "cluster_id", "")
 
 
 def _key_part(value: Any) -> str:
     match value:
         case str():
             return value
-        case Endpoint():
-            return str(key_from_proto(value))
-        case _ if value.HasField("instance"):  # A target, or a policy with its scope.
-            return instance_key(str(key_from_proto(value.instance)))
+        case _ if value.instance:  # An item with a scope.
+            return instance_key(value.instance)
         case _:
             return cluster_key(value.cluster_id) if value.cluster_id else FLEET
 
@@ -214,10 +226,8 @@ def _key_part(value: Any) -> str:
 def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, required: bool = False) -> Any:
     """Return the canonical form of a value, so that equal items have equal bytes."""
     match value:
-        case Endpoint():
-            return key_to_proto(key_from_request(value, path))
-        case pb.Target():
-            return _target(value, path)
+        case str() if field.name in SERVER_FIELDS:
+            return str(key_from_request(value, path))
         case Duration():
             return nanoseconds_to_proto(_duration_ms(value, path) * 1_000_000 if value.ToNanoseconds() else 0)
         case bool():
@@ -228,10 +238,10 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
             return _name(value, path)
         case str():
             return _text(value, path, required=required, longest=longest)
-        case _ if field.is_repeated and field.message_type is None:
-            return _patterns(value, path)
-        case _ if field.is_repeated:
+        case _ if field.name in SERVER_FIELDS:
             return _instances(value, path)
+        case _ if field.is_repeated:
+            return _patterns(value, path)
         case _ if field.enum_type is not None:
             known = {enum_value.number: enum_value.name for enum_value in field.enum_type.values if enum_value.number}
             if value not in known:
@@ -241,20 +251,10 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
             return value
 
 
-def _target(target: pb.Target, path: str) -> pb.Target:
-    match target.WhichOneof("target"):
-        case "instance":
-            return pb.Target(instance=key_to_proto(key_from_request(target.instance, f"{path}.instance")))
-        case "cluster_id":
-            return pb.Target(cluster_id=uuid_from_request(target.cluster_id, f"{path}.cluster_id"))
-        case _:
-            raise InvalidField(path, "is required: an instance or a cluster")
-
-
-def _instances(endpoints: Sequence[Endpoint], path: str) -> list[Endpoint | None]:
+def _instances(endpoints: Sequence[str], path: str) -> list[str]:
     if len(endpoints) > MAX_POOL:
         raise InvalidField(path, f"has more than {MAX_POOL} instances")
-    return [key_to_proto(key) for key in sorted({key_from_request(endpoint, path) for endpoint in endpoints}, key=str)]
+    return sorted({str(key_from_request(endpoint, path)) for endpoint in endpoints})
 
 
 def _patterns(patterns: Sequence[str], path: str) -> list[str]:
@@ -281,9 +281,13 @@ def _given(request: Message, name: str) -> Any:
 
 
 def _origin(request: Any, *, reason_required: bool = False) -> Origin:
-    owner = _text(request.owner, "owner", longest=MAX_TEXT)
-    reason = _text(request.reason, "reason", required=reason_required)
-    return Origin(uuid_from_request(request.request_id, "request_id"), owner, reason)
+    return Origin(
+        **parse_all(
+            request_id=lambda: uuid_from_request(request.request_id, "request_id"),
+            owner=lambda: _text(request.owner, "owner", longest=MAX_TEXT),
+            reason=lambda: _text(request.reason, "reason", required=reason_required),
+        )
+    )
 
 
 def _duration_ms(duration: Duration, path: str, longest: int = MAX_EXPIRY_MS) -> int:

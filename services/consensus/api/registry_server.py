@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -19,7 +20,6 @@ from google.protobuf.message_factory import GetMessageClass
 from primacy.consensus.v1 import registry_pb2
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.consensus.api import convert
 from services.consensus.api.journal_server import PROGRESS_S, chunks
@@ -37,11 +37,11 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.registry import Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
+from services.shared.runtime.callers import current_caller
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.paging import page_of
 from services.shared.runtime.settings import ServiceSettings
-from services.shared.topology.convert import key_from_proto
 
 
 async def read_registry(app: ConsensusApp, *, linearizable: bool, min_index: int) -> Registry:
@@ -145,7 +145,7 @@ class KnownServers:
         self._endpoint = endpoint
         self._settings = settings
 
-    async def require(self, instances: Iterable[topology_pb2.Endpoint] = (), cluster_id: str = "") -> None:
+    async def require(self, instances: Iterable[str] = (), cluster_id: str = "") -> None:
         """Raise `InstanceUnknown` or `ClusterUnknown` unless servers and cluster are known."""
         asked = list(instances)
         if not self._endpoint or not (asked or cluster_id):
@@ -153,9 +153,9 @@ class KnownServers:
         async with open_channel(self._endpoint, self._settings) as channel:
             stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
             for endpoint in asked:
-                request = discovery_pb2.GetInstanceRequest(endpoint=endpoint)
+                request = discovery_pb2.GetInstanceRequest(instance=endpoint)
                 if await _is_missing(stub.GetInstance(request, timeout=_DISCOVERY_TIMEOUT_S)):
-                    raise InstanceUnknown(str(key_from_proto(endpoint)))
+                    raise InstanceUnknown(endpoint)
             if cluster_id:
                 wanted = discovery_pb2.GetClusterRequest(cluster=cluster_id)
                 if await _is_missing(stub.GetCluster(wanted, timeout=_DISCOVERY_TIMEOUT_S)):
@@ -225,6 +225,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         async def serve(request: Any, context: Any) -> Message:
             if method.lists:
                 return await self._list(method, request)
+            request.request_id = request.request_id or str(uuid.uuid4())
+            request.owner = request.owner or current_caller().name
             if method.removes:
                 item = await self._app.ask(Item, remove_from_request(method.kind, request))
             else:

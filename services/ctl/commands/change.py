@@ -68,8 +68,12 @@ class ChangeOptions(OptionGroup):
         request_id: RequestIdOption = "",
     ) -> ChangeOptions:
         """Parse the options; raise `CtlError` if the request id is not a UUID."""
-        origin = {"request_id": parse_request_id(request_id), "reason": reason, "requested_by": requester()}
+        origin = {"request_id": parse_request_id(request_id), "reason": reason, "owner": requester()}
         return cls({**origin, "validate_only": plan}, plan, expect_epoch)
+
+
+_FIELDS: Final = {"wait": "timeout", "below": "source", "sibling": "source"}
+"""Fields of requests, by the options that have other names; `--timeout` is that of the whole call."""
 
 
 def changing(
@@ -89,8 +93,7 @@ def changing(
 
     def decorate(declared: Callable[..., None]) -> Callable[..., None]:
         async def change(common: ChangeOptions, session: CommandSession, **given: Any) -> Exit:
-            # `--timeout` is that of the whole call.
-            named = {"timeout" if name == "wait" else name: value for name, value in given.items()}
+            named = {_FIELDS.get(name, name): value for name, value in given.items()}
             fields = {**fields_of(request, named), **common.fields, "expected_epoch": common.epoch}
             if not common.plan:
                 member = str(parse_instance(named["instance"]))
@@ -303,14 +306,10 @@ async def show(session: CommandSession, cluster: OnlyClusterArgument = "") -> Ex
     errant = [
         instance for instance in snapshot.instances if instance.errant_gtid_set or instance.errant_gtid_unknown_reason
     ]
-    endpoints = {(instance.endpoint.host, instance.endpoint.port) for instance in errant}
+    endpoints = {instance.endpoint for instance in errant}
     findings = (await list_findings(session.suite, cluster)).findings
     # Analysis compares servers without a source with the primary.
-    apart = [
-        finding
-        for finding in findings
-        if finding.gtid_set and (finding.instance.host, finding.instance.port) not in endpoints
-    ]
+    apart = [finding for finding in findings if finding.gtid_set and finding.instance not in endpoints]
     session.show(lambda: errant_lines(errant, apart), {"instances": errant, "findings": apart})
     return Exit.WRONG if apart or any(instance.errant_gtid_set for instance in errant) else Exit.OK
 

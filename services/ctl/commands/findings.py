@@ -107,7 +107,7 @@ async def blockers(
         )
         session.show(lambda: attempts_lines(ended.attempts), ended)
         return Exit.OK
-    request = recovery_pb2.ListBlockersRequest(cluster_id=cluster)
+    request = recovery_pb2.ListBlockersRequest(cluster=cluster)
     response = await session.suite.first(RECOVERY.call(lambda stub: stub.ListBlockers, request, passed_on=False), nodes)
     nothing = [line(good("no recovery is blocked"))]
     session.show(lambda: blockers_lines(response.blocked, utc_now()) or nothing, response)
@@ -166,8 +166,8 @@ def _about(
     """Return the blocked findings of the explained instances; None = unknown."""
     if blocked is None:
         return None
-    explained = {(explanation.instance.host, explanation.instance.port) for explanation in explanations}
-    return [entry for entry in blocked if (entry.instance.host, entry.instance.port) in explained]
+    explained = {explanation.instance for explanation in explanations}
+    return [entry for entry in blocked if entry.instance in explained]
 
 
 _OFFLINE: Final = "services.analysis.offline"

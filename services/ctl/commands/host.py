@@ -29,7 +29,7 @@ async def list_hosts(session: CommandSession) -> None:
 @command(app, "resolve")
 async def resolve_host(session: CommandSession, endpoint: Annotated[str, typer.Argument(metavar="HOST:PORT")]) -> Exit:
     """Resolve a host name on a node now, and check whether the port accepts connections. Exit code 5 if it does not."""
-    request = pb.ResolveRequest(endpoint=parse_endpoint(endpoint), connect=True)
+    request = pb.ResolveRequest(instance=parse_endpoint(endpoint), connect=True)
     response = await session.suite.first(DISCOVERY.call(lambda stub: stub.Resolve, request))
     session.show(lambda: resolved_lines(response), response)
     return Exit.OK if response.connected else Exit.WRONG

@@ -69,21 +69,21 @@ async def plan(
         _plan_offline(snapshot, named, kind, target, session.output)
         return Exit.OK
     request = recovery_pb2.PlanRequest(
-        failed=parse_endpoint(named),
+        instance=parse_endpoint(named),
         kind=recovery_pb2.RecoveryKind.ValueType(KINDS[kind] if kind else 0),
-        target=parse_endpoint(target) if target else None,
+        target=parse_endpoint(target) if target else "",
     )
     held_back = await _held_back(session.suite, request) if session.output is OutputFormat.TEXT else ""
     recovery_plan = (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
     session.show(lambda: plan_lines(recovery_plan, held_back), recovery_plan)
-    return Exit.OK if recovery_plan.HasField("chosen") and not recovery_plan.refusal else Exit.REFUSED
+    return Exit.OK if recovery_plan.chosen and not recovery_plan.refusal else Exit.REFUSED
 
 
 async def _held_back(suite: Suite, request: recovery_pb2.PlanRequest) -> str:
     """Return why a plan would not be carried out automatically; empty = it would, or this is unknown."""
     if request.kind not in DEATHS:
         return ""
-    asked = policy_pb2.GetPolicyRequest(instance=request.failed)
+    asked = policy_pb2.GetPolicyRequest(instance=request.instance)
     try:
         return why_held_back(await suite.first(RECOVERY.call(lambda stub: stub.GetPolicy, asked)))
     except CtlError:

@@ -155,7 +155,7 @@ async def recoveries(
     recovery_id = _one_id(words or [])
     request = pb.ListRecoveriesRequest(
         cluster=cluster,
-        instance=parse_endpoint(instance) if instance else None,
+        instance=parse_endpoint(instance) if instance else "",
         states=[choice.value_on_the_wire for choice in state or ()],
         automatic=None if requested is None else not requested,
         unacknowledged=unacknowledged,
@@ -267,7 +267,7 @@ async def acknowledge(
 
 async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, comment: str) -> None:
     """Clear the finding on every node: each has its own record."""
-    request = discovery_pb2.AcknowledgeRewindRequest(endpoint=parse_endpoint(server), owner=owner, reason=comment)
+    request = discovery_pb2.AcknowledgeRewindRequest(instance=parse_endpoint(server), owner=owner, reason=comment)
     call = DISCOVERY.call(lambda stub: stub.AcknowledgeRewind, request, passed_on=False)
     for answer in await session.suite.every(call, await known_nodes(session.suite)):
         if answer.error is not None:
@@ -303,7 +303,7 @@ async def cancel(
     With --wait: exit code 0 if the recovery was cancelled, 5 if it ended in another way.
     """
     wait_s = parse_seconds(wait_timeout)
-    request = pb.CancelRecoveryRequest(requested_by=requester(), reason=reason)
+    request = pb.CancelRecoveryRequest(owner=requester(), reason=reason)
     request.recovery_id = await _whole_id(session.suite, recovery_id)
     recovery = (await session.suite.leader(RECOVERY.call(lambda stub: stub.CancelRecovery, request))).recovery
     if not wait:

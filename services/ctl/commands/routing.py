@@ -18,6 +18,7 @@ from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, command
 from services.ctl.views.haproxy import SCRIPT, STATE_FILE, Gateways, RoutedCluster, configuration, script
 from services.shared.runtime.values import parse_host_port
+from services.shared.topology.convert import key_from_proto
 
 app = typer.Typer(name="routing", help="Configurations of load balancers.", no_args_is_help=True)
 
@@ -78,5 +79,5 @@ async def _cluster(suite: Suite, name: str) -> RoutedCluster:
     if not snapshot.clusters:
         raise CtlError(f"unknown cluster {name}", Exit.NOT_FOUND)
     cluster = snapshot.clusters[0]
-    endpoints = sorted((instance.endpoint.host, instance.endpoint.port) for instance in snapshot.instances)
+    endpoints = sorted(key_from_proto(instance.endpoint) for instance in snapshot.instances)
     return RoutedCluster(cluster.alias or cluster.cluster_id, tuple(endpoints))

@@ -30,7 +30,6 @@ from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import endpoint_text, line, strong
 from services.ctl.views.plan import plan_lines
-from services.shared.topology.key import InstanceKey
 
 _RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
 
@@ -73,15 +72,15 @@ async def switchover(
     request = pb.StartSwitchoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
-        target=parse_endpoint(target) if target else None,
+        target=parse_endpoint(target) if target else "",
         choose_target=choose,
         start_replication=start,
         catch_up_timeout=parse_optional_span(catch_up),
-        requested_by=requester(),
+        owner=requester(),
         reason=reason,
         skip_hooks=skip_hooks,
         validate_only=plan,
-        expected_target=parse_endpoint(expect_target) if expect_target else None,
+        expected_target=parse_endpoint(expect_target) if expect_target else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
     if not (plan or expect_target or request_id):
@@ -120,13 +119,13 @@ async def failover(
     request = pb.StartFailoverRequest(
         request_id=parse_request_id(request_id),
         cluster=cluster,
-        target=parse_endpoint(target) if target else None,
+        target=parse_endpoint(target) if target else "",
         catch_up_timeout=parse_optional_span(catch_up),
-        requested_by=requester(),
+        owner=requester(),
         reason=reason,
         skip_hooks=skip_hooks,
         validate_only=plan,
-        expected_target=parse_endpoint(expect_target) if expect_target else None,
+        expected_target=parse_endpoint(expect_target) if expect_target else "",
         expected_epoch=await expected_epoch(session.suite, cluster, expect_epoch),
     )
     if not (plan or expect_target or request_id):
@@ -147,11 +146,11 @@ async def _announce_target(
     dry_run = copy.deepcopy(request)
     dry_run.validate_only = True
     plan = (await session.suite.leader(RECOVERY.call(method, dry_run))).plan
-    if plan.refusal or not plan.HasField("chosen"):
+    if plan.refusal or not plan.chosen:
         return  # The request itself is refused with the reasons, and recorded as an attempt.
-    request.expected_target.CopyFrom(plan.chosen)
+    request.expected_target = plan.chosen
     if session.output is OutputFormat.TEXT:
-        old = f"{endpoint_text(plan.failed)} (epoch {request.expected_epoch})"
+        old = f"{endpoint_text(plan.instance)} (epoch {request.expected_epoch})"
         session.renderer.print([line(f"replacing {old} with ", strong(endpoint_text(plan.chosen)))])
 
 
@@ -164,10 +163,10 @@ async def _show(
     if answer.HasField("recovery"):
         return await show_started(session, answer.recovery, wait_s)
     plan = answer.plan
-    if plan.refusal or not plan.HasField("chosen"):
+    if plan.refusal or not plan.chosen:
         session.show(lambda: plan_lines(plan), plan)
         return Exit.REFUSED
-    options = f"--expect-epoch {epoch} --expect-target {InstanceKey(plan.chosen.host, plan.chosen.port)}"
+    options = f"--expect-epoch {epoch} --expect-target {plan.chosen}"
     session.show(lambda: [*plan_lines(plan), line(f"to run this plan, replace --plan with {options}")], plan)
     return Exit.OK
 
@@ -191,8 +190,8 @@ async def recover(
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRecoveryRequest(
         request_id=parse_request_id(request_id),
-        failed=parse_endpoint(instance),
-        requested_by=requester(),
+        instance=parse_endpoint(instance),
+        owner=requester(),
         skip_hooks=skip_hooks,
     )
     request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
@@ -216,7 +215,7 @@ async def rejoin(
     """
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRejoinRequest(
-        request_id=parse_request_id(request_id), instance=parse_endpoint(instance), requested_by=requester()
+        request_id=parse_request_id(request_id), instance=parse_endpoint(instance), owner=requester()
     )
     request.expected_epoch = await expected_epoch(session.suite, str(parse_instance(instance)), expect_epoch)
     started = (await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRejoin, request))).recovery
@@ -246,7 +245,7 @@ async def rebuild(
     request = pb.StartRebuildRequest(
         request_id=parse_request_id(request_id),
         instance=parse_endpoint(instance),
-        requested_by=requester(),
+        owner=requester(),
         cluster=cluster,
         validate_only=plan,
         expected_epoch=await expected_epoch(session.suite, cluster or str(parse_instance(instance)), expect_epoch),

@@ -177,13 +177,13 @@ async def discover(
     return max([await _discover(session, endpoint) for endpoint in endpoints])
 
 
-async def _discover(session: CommandSession, endpoint: topology_pb2.Endpoint) -> Exit:
-    request = discovery_pb2.DiscoverRequest(endpoint=endpoint)
+async def _discover(session: CommandSession, endpoint: str) -> Exit:
+    request = discovery_pb2.DiscoverRequest(instance=endpoint)
     call = DISCOVERY.call(lambda stub: stub.Discover, request, passed_on=False)
     answers = await session.suite.every(call, await known_nodes(session.suite))
     if all(answer.value is None for answer in answers):
         raise next(answer.error for answer in answers if answer.error)
-    session.show(lambda: discovered_lines(answers, request.endpoint), {"nodes": [_json(answer) for answer in answers]})
+    session.show(lambda: discovered_lines(answers, request.instance), {"nodes": [_json(answer) for answer in answers]})
     return Exit.OK if all(answer.value for answer in answers) else Exit.WRONG
 
 
@@ -192,9 +192,7 @@ def _json(answer: NodeResult[discovery_pb2.DiscoverResponse]) -> dict[str, objec
     return {"node": str(answer.node), "error": str(answer.error or ""), **value}
 
 
-def discovered_lines(
-    answers: list[NodeResult[discovery_pb2.DiscoverResponse]], asked: topology_pb2.Endpoint
-) -> list[Line]:
+def discovered_lines(answers: list[NodeResult[discovery_pb2.DiscoverResponse]], asked: str) -> list[Line]:
     """Return the discovered instances, and the nodes that could not read the server.
 
     Other commands accept the server only by the endpoint under which it is known.
@@ -225,7 +223,7 @@ async def forget(
     The server itself is not changed. It is discovered again if other servers still report it as their source or
     replica.
     """
-    request = discovery_pb2.ForgetRequest(endpoint=parse_endpoint(instance))
+    request = discovery_pb2.ForgetRequest(instance=parse_endpoint(instance))
     call = DISCOVERY.call(lambda stub: stub.Forget, request, passed_on=False)
     answers = await session.suite.every(call, await known_nodes(session.suite))
     errors = {str(answer.node): answer.error for answer in answers if answer.error is not None}

@@ -84,7 +84,7 @@ def _attempt(attempt: recovery_pb2.Attempt) -> tuple[Cell, ...]:
         time_text(attempt.begin_time),
         until,
         bad(attempt.what),
-        endpoint_text(attempt.instance) if attempt.HasField("instance") else attempt.cluster,
+        endpoint_text(attempt.instance) if attempt.instance else attempt.cluster,
         attempt.by,
         warn(attempt.refusal),
         attempt.reason,

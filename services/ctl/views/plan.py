@@ -32,6 +32,7 @@ from services.ctl.text import (
     warn,
 )
 from services.ctl.views.findings import finding_name
+from services.shared.topology.convert import key_from_proto
 
 _VERDICTS: Final[Mapping[int, Mood]] = {
     recovery_pb2.CANDIDATE_VERDICT_CHOSEN: Mood.GOOD,
@@ -76,19 +77,19 @@ def plan_lines(plan: recovery_pb2.Plan, held_back: str = "") -> list[Line]:
 
 
 def _scenario(plan: recovery_pb2.Plan) -> Line:
-    instance = strong(endpoint_text(plan.failed))
+    instance = strong(endpoint_text(plan.instance))
     if plan.kind in DEATHS:
         return line("if ", instance, " were dead: ")
     return line(enum_word(recovery_pb2.RecoveryKind, plan.kind), " of ", instance, ": ")
 
 
 def _outcome(plan: recovery_pb2.Plan) -> Line:
-    if not plan.HasField("chosen"):
+    if not plan.chosen:
         return line(bad("no recovery is possible" if plan.kind in DEATHS else "not possible"))
     chosen = strong(endpoint_text(plan.chosen))
     if plan.kind in _MOVES:
         return line("move its replicas below ", chosen)
-    return line("promote ", chosen) if plan.chosen != plan.failed else line(chosen, " stays the primary")
+    return line("promote ", chosen) if plan.chosen != plan.instance else line(chosen, " stays the primary")
 
 
 def _estimate(plan: recovery_pb2.Plan) -> list[Line]:
@@ -130,7 +131,7 @@ def planned_step_lines(step: recovery_pb2.Step) -> list[Line]:
 
 def _where(step: recovery_pb2.Step) -> str:
     """Return the server, hook or store of a step."""
-    return endpoint_text(step.instance) if step.HasField("instance") else step.subject
+    return endpoint_text(step.instance) if step.instance else step.subject
 
 
 def step_word(step: recovery_pb2.Step) -> str:
@@ -183,7 +184,7 @@ def loss_cell(recovery: recovery_pb2.Recovery) -> Line:
     return line("loss ", Span(word, mood))
 
 
-def lost_replicas_lines(replicas: Sequence[topology_pb2.Endpoint]) -> list[Line]:
+def lost_replicas_lines(replicas: Sequence[str]) -> list[Line]:
     """Return the replicas that do not replicate from the new primary; nothing if all do."""
     if not replicas:
         return []
@@ -239,7 +240,7 @@ def _head(severity: int, endpoint: str, check: str, text: str) -> Line:
 
 
 def _advice(advice: analysis_pb2.Advice) -> list[Line]:
-    head = _head(advice.severity, endpoint_text(advice.endpoint), advice.check, advice.problem)
+    head = _head(advice.severity, endpoint_text(advice.instance), advice.check, advice.problem)
     remedy = [line("" if advice.remedy.startswith("then ") else "to do: ", advice.remedy)] if advice.remedy else []
     return [head, *indent([line(dim(advice.reason)), *_statements(advice.statements), *remedy], 7)]
 
@@ -251,7 +252,7 @@ def _statements(statements: Sequence[str]) -> list[Line]:
 def _undecided(check: analysis_pb2.UndecidedCheck) -> list[Line]:
     _, word = _WORDS.get(check.severity, (warn, "unknown"))
     text = f"could not be checked (worst case: {word}): {check.reason}"
-    return [line(warn("?     "), " ", strong(endpoint_text(check.endpoint)), f"  {check.check}: {text}")]
+    return [line(warn("?     "), " ", strong(endpoint_text(check.instance)), f"  {check.check}: {text}")]
 
 
 def _sum(response: analysis_pb2.PreflightResponse) -> Line:
@@ -294,8 +295,8 @@ def change_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
 def asked(change: recovery_pb2.TopologyChange) -> str:
     """Return a short description of the request."""
     word = enum_word(change_pb2.ChangeKind, change.kind)
-    moved = change.HasField("target") and change.target != change.instance
-    below = f" below {endpoint_text(change.target)}" if moved else ""
+    moved = bool(change.source) and change.source != change.instance
+    below = f" below {endpoint_text(change.source)}" if moved else ""
     return f"{word} {endpoint_text(change.instance)}{below}"
 
 
@@ -350,7 +351,7 @@ def errant_lines(
     """Return the replicas whose errant transactions are known or may exist, and findings about other servers."""
     if not instances and not findings:
         return [line("no server has errant transactions")]
-    ordered = sorted(instances, key=lambda instance: (instance.endpoint.host, instance.endpoint.port))
+    ordered = sorted(instances, key=lambda instance: key_from_proto(instance.endpoint))
     rows = [(endpoint_text(instance.endpoint), _errant(instance)) for instance in ordered]
     rows += [
         (endpoint_text(finding.instance), line(bad(finding.gtid_set), f"  {finding_name(finding)}"))

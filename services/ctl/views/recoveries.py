@@ -169,8 +169,8 @@ def _stop(stop: pb.Stop) -> Line:
 def _what(recovery: pb.Recovery) -> str:
     if recovery.HasField("change"):
         return asked(recovery.change)
-    failed = endpoint_text(recovery.failed)
-    successor = endpoint_text(recovery.successor) if recovery.HasField("successor") else "?"
+    failed = endpoint_text(recovery.instance)
+    successor = endpoint_text(recovery.successor) if recovery.successor else "?"
     template = _SUMMARIES.get(recovery.kind, "{failed} -> {successor}")
     return template.format(failed=failed, successor=successor)
 

@@ -39,11 +39,11 @@ def item_lines(kind: str, items: Sequence[Any]) -> list[Line]:
 
 
 def _downtime(item: registry_pb2.Downtime) -> Cells:
-    return strong(scope_text(item.target)), f"from {time_text(item.begin_time)}", f"until {time_text(item.end_time)}"
+    return strong(scope_text(item)), f"from {time_text(item.begin_time)}", f"until {time_text(item.end_time)}"
 
 
 def _maintenance(item: registry_pb2.Maintenance) -> Cells:
-    return strong(scope_text(item.target)), f"maintenance {item.maintenance_id}", f"until {time_text(item.end_time)}"
+    return strong(scope_text(item)), f"maintenance {item.maintenance_id}", f"until {time_text(item.end_time)}"
 
 
 def _rule(item: registry_pb2.InstancePromotionRule) -> Cells:
@@ -93,9 +93,11 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
 """The view of each kind of item, and what is said if there are none."""
 
 
-def scope_text(item: registry_pb2.Policy | registry_pb2.Target | policy_pb2.PolicySource) -> str:
+def scope_text(
+    item: registry_pb2.Policy | registry_pb2.Downtime | registry_pb2.Maintenance | policy_pb2.PolicySource,
+) -> str:
     """Return the server or cluster that an item is about, else `fleet`."""
-    if item.HasField("instance"):
+    if item.instance:
         return endpoint_text(item.instance)
     return f"cluster {item.cluster_id}" if item.cluster_id else "fleet"
 

@@ -76,7 +76,7 @@ def chosen_clusters(
         for cluster in clusters
         if (within is None or cluster.cluster_id in within) and name.lower() in _names(cluster)
     ]
-    wrong = [entry for entry in entries if entry[1] or not entry[0].HasField("primary")]
+    wrong = [entry for entry in entries if entry[1] or not entry[0].primary]
     return sorted(wrong if problems else entries, key=_rank)
 
 
@@ -87,7 +87,7 @@ def _names(cluster: topology_pb2.Cluster) -> str:
 def _rank(entry: tuple[topology_pb2.Cluster, Sequence[analysis_pb2.Finding]]) -> tuple[int, bool, int, str, str]:
     cluster, alarms = entry
     severity = max((finding.severity for finding in alarms), default=0)
-    return -severity, cluster.HasField("primary"), -len(alarms), cluster.alias, cluster.cluster_id
+    return -severity, bool(cluster.primary), -len(alarms), cluster.alias, cluster.cluster_id
 
 
 def clusters_lines(
@@ -103,7 +103,7 @@ def clusters_lines(
 
 
 def _row(cluster: topology_pb2.Cluster, alarms: Sequence[analysis_pb2.Finding]) -> tuple[Cell, ...]:
-    primary = endpoint_text(cluster.primary) if cluster.HasField("primary") else ""
+    primary = endpoint_text(cluster.primary) if cluster.primary else ""
     role: Cell = f"primary {primary}" if primary else warn("no primary, or more than one")
     count = f"{cluster.instance_count} server{'' if cluster.instance_count == 1 else 's'}"
     return strong(cluster.alias), role, count, _worst_finding(alarms)

@@ -21,12 +21,6 @@ from primacy.topology.v1 import topology_pb2
 Row = dict[str, Any]
 
 
-def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
-    """Return `host:port`, with brackets around an IPv6 address."""
-    host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
-    return f"{host}:{endpoint.port}"
-
-
 @cache
 def _word(kind: Any, number: int, prefix: str) -> str:
     """Return the name of an enum's value in lower case without its prefix; of an unknown one, its number."""
@@ -87,7 +81,7 @@ def _source(channel: topology_pb2.ReplicationChannel) -> Row:
     threads = (channel.io_state, channel.sql_state)
     runs = all(state == topology_pb2.THREAD_STATE_ON for state in threads)
     return _compact(
-        at=endpoint_text(channel.source),
+        at=channel.source,
         channel=channel.name,
         lag=_whole_seconds(channel.lag) if channel.HasField("lag") else None,
         delay=_whole_seconds(channel.sql_delay) or None,
@@ -110,13 +104,13 @@ def cluster_row(cluster: topology_pb2.Cluster) -> Row:
     return _compact(
         alias=cluster.alias,
         domain=cluster.domain,
-        primary=endpoint_text(cluster.primary) if cluster.HasField("primary") else None,
+        primary=cluster.primary or None,
         group=cluster.group_name,
     )
 
 
 def primary_row(primary: primary_pb2.Primary) -> Row:
-    return _compact(at=endpoint_text(primary.endpoint), epoch=primary.epoch, since=_milliseconds(primary.publish_time))
+    return _compact(at=primary.endpoint, epoch=primary.epoch, since=_milliseconds(primary.publish_time))
 
 
 def findings_row(findings: Iterable[analysis_pb2.Finding]) -> list[Row]:
@@ -160,9 +154,9 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         kind=_word(recovery_pb2.RecoveryKind, recovery.kind, "RECOVERY_KIND_"),
         state="running" if record.open else _word(recovery_pb2.Recovery.State, recovery.state, "STATE_"),
         failed=record.failed_instance,
-        successor=endpoint_text(recovery.successor) if recovery.HasField("successor") else None,
+        successor=recovery.successor or None,
         change=_word(change_pb2.ChangeKind, change.kind, "CHANGE_KIND_") if recovery.HasField("change") else None,
-        target=endpoint_text(change.target) if change.HasField("target") else None,
+        target=change.source or None,
         by=recovery.started_by,
         error=recovery.error,
         loss=loss,

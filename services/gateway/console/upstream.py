@@ -26,7 +26,6 @@ from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recov
 
 from services.gateway.console import rows
 from services.gateway.console.board import Board
-from services.gateway.console.rows import endpoint_text
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import end_if_cancelled, follow
 from services.shared.runtime.status import transport_message
@@ -138,9 +137,7 @@ class BoardFeed:
             match message.WhichOneof("event"):
                 case "snapshot_part":
                     part = message.snapshot_part.part
-                    servers |= {
-                        endpoint_text(instance.endpoint): rows.instance_row(instance) for instance in part.instances
-                    }
+                    servers |= {instance.endpoint: rows.instance_row(instance) for instance in part.instances}
                     clusters |= {cluster.cluster_id: rows.cluster_row(cluster) for cluster in part.clusters}
                     if message.snapshot_part.last:
                         self.board.replace("server", servers)
@@ -156,9 +153,9 @@ class BoardFeed:
         for cluster in delta.changed_clusters:
             self.board.put(f"cluster/{cluster.cluster_id}", rows.cluster_row(cluster))
         for instance in delta.changed_instances:
-            self.board.put(f"server/{endpoint_text(instance.endpoint)}", rows.instance_row(instance))
+            self.board.put(f"server/{instance.endpoint}", rows.instance_row(instance))
         for endpoint in delta.removed_instances:
-            self.board.put(f"server/{endpoint_text(endpoint)}", None)
+            self.board.put(f"server/{endpoint}", None)
         for cluster_id in delta.removed_cluster_ids:
             self.board.put(f"cluster/{cluster_id}", None)
 
@@ -169,11 +166,9 @@ class BoardFeed:
             self._responds("analysis")
             if message.progress:
                 continue
-            findings: dict[str, list[analysis_pb2.Finding]] = {
-                endpoint_text(endpoint): [] for endpoint in message.ended
-            }
+            findings: dict[str, list[analysis_pb2.Finding]] = {endpoint: [] for endpoint in message.ended}
             for finding in message.changed:
-                findings.setdefault(endpoint_text(finding.instance), []).append(finding)
+                findings.setdefault(finding.instance, []).append(finding)
             values = {name: rows.findings_row(of_instance) or None for name, of_instance in findings.items()}
             if first:
                 self.board.replace("findings", {name: value for name, value in values.items() if value})
@@ -210,7 +205,7 @@ class BoardFeed:
             answer = await self._recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=_CALL_S)
             self._responds("recovery")
             blocked = answer.blocked[:_MOST_BLOCKERS]
-            self.board.replace("blocker", {endpoint_text(entry.instance): rows.blocker_row(entry) for entry in blocked})
+            self.board.replace("blocker", {entry.instance: rows.blocker_row(entry) for entry in blocked})
             await asyncio.sleep(_POLL_S)
 
     async def _follow_health(self) -> None:

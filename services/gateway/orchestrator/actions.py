@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any, Final
 
 from connectrpc.errors import ConnectError
-from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
@@ -38,14 +37,14 @@ _SUCCESS: Final = frozenset({recovery_pb2.TopologyChange.STATE_SUCCEEDED, recove
 _DEFAULT_DOWNTIME: Final = "10m"
 
 
-async def _change(asked: Asked, method: str, instance: pb.Endpoint, **fields: Any) -> recovery_pb2.TopologyChange:
+async def _change(asked: Asked, method: str, instance: str, **fields: Any) -> recovery_pb2.TopologyChange:
     """Make a change of the topology. It also succeeds if nothing has to be changed.
 
     Raises:
         BadRequest: It failed.
         ConnectError: It was refused.
     """
-    named = {"instance": instance, "requested_by": asked.user, "reason": _REASON, **fields}
+    named = {"instance": instance, "owner": asked.user, "reason": _REASON, **fields}
     try:
         change: recovery_pb2.TopologyChange = (await asked.client.call(TOPOLOGY, method, **named)).change
     except ConnectError as error:
@@ -57,37 +56,37 @@ async def _change(asked: Asked, method: str, instance: pb.Endpoint, **fields: An
     return change
 
 
-async def _refreshed(asked: Asked, instance: pb.Endpoint, message: str) -> Envelope:
+async def _refreshed(asked: Asked, instance: str, message: str) -> Envelope:
     """Read an instance again and return it: discovery may not have read it since the change."""
-    read = (await asked.client.call(DISCOVERY, "Refresh", endpoint=instance)).instance
-    return Envelope((await asked.client.fleet(values.name_of(instance))).instance(read), message)
+    read = (await asked.client.call(DISCOVERY, "Refresh", instance=instance)).instance
+    return Envelope((await asked.client.fleet(instance)).instance(read), message)
 
 
 async def _single(asked: Asked, method: str, **fields: Any) -> Any:
     instance = asked.instance()
     await _change(asked, method, instance, **fields)
-    return await _refreshed(asked, instance, f"{method}: {values.name_of(instance)}")
+    return await _refreshed(asked, instance, f"{method}: {instance}")
 
 
 def _simple(method: str, **fields: Any) -> Handler:
     return partial(_single, method=method, **fields)
 
 
-def _below(method: str, field: str) -> Handler:
+def _below(method: str) -> Handler:
     """Return a handler for a change that names a second instance."""
 
     async def handler(asked: Asked) -> Any:
-        return await _single(asked, method, **{field: asked.instance(2)})
+        return await _single(asked, method, source=asked.instance(2))
 
     return handler
 
 
-async def _moved(asked: Asked, below: pb.Endpoint) -> Any:
+async def _moved(asked: Asked, below: str) -> Any:
     change = await _change(
-        asked, "RelocateReplicas", asked.instance(), below=below, pattern=asked.query.get("pattern", "")
+        asked, "RelocateReplicas", asked.instance(), source=below, pattern=asked.query.get("pattern", "")
     )
-    names = {values.name_of(step.instance) for step in change.steps} - {values.name_of(below)}
-    fleet = await asked.client.fleet(values.name_of(below))
+    names = {step.instance for step in change.steps} - {below}
+    fleet = await asked.client.fleet(below)
     return Envelope(values.listed((fleet.instances[name] for name in sorted(names) if name in fleet.instances), fleet))
 
 
@@ -98,7 +97,7 @@ async def _relocate_replicas(asked: Asked) -> Any:
 async def _move_up_replicas(asked: Asked) -> Any:
     instance, _ = await asked.client.instance(asked.instance())
     if not instance.channels:
-        raise BadRequest(f"{values.name_of(instance.endpoint)} has no source")
+        raise BadRequest(f"{instance.endpoint} has no source")
     return await _moved(asked, instance.channels[0].source)
 
 
@@ -127,9 +126,9 @@ async def _kill(asked: Asked) -> Any:
 
 
 async def _discover(asked: Asked) -> Any:
-    instance = (await asked.client.call(DISCOVERY, "Discover", endpoint=asked.instance())).instance
-    fleet = await asked.client.fleet(values.name_of(instance.endpoint))
-    return Envelope(fleet.instance(instance), f"Instance discovered: {values.name_of(instance.endpoint)}")
+    instance = (await asked.client.call(DISCOVERY, "Discover", instance=asked.instance())).instance
+    fleet = await asked.client.fleet(instance.endpoint)
+    return Envelope(fleet.instance(instance), f"Instance discovered: {instance.endpoint}")
 
 
 async def _refresh(asked: Asked) -> Any:
@@ -137,17 +136,13 @@ async def _refresh(asked: Asked) -> Any:
 
 
 async def _forget(asked: Asked) -> Any:
-    await asked.client.call(DISCOVERY, "Forget", endpoint=asked.instance())
+    await asked.client.call(DISCOVERY, "Forget", instance=asked.instance())
     return Envelope(message="Instance forgotten")
 
 
 async def _forget_cluster(asked: Asked) -> Any:
     await asked.client.call(DISCOVERY, "ForgetCluster", cluster=asked.hint)
     return Envelope(message=f"Cluster forgotten: {asked.hint}")
-
-
-def _target(instance: pb.Endpoint) -> registry_pb2.Target:
-    return registry_pb2.Target(instance=instance)
 
 
 async def _begin_downtime(asked: Asked) -> Any:
@@ -158,24 +153,22 @@ async def _begin_downtime(asked: Asked) -> Any:
         raise BadRequest(str(error)) from None
     instance = asked.instance()
     await asked.client.call(
-        REGISTRY, "BeginDowntime", target=_target(instance), owner=asked.at(2), reason=asked.at(3), duration=duration
+        REGISTRY, "BeginDowntime", instance=instance, owner=asked.at(2), reason=asked.at(3), duration=duration
     )
-    return Envelope(values.key(instance), f"Instance downtimed: {values.name_of(instance)}")
+    return Envelope(values.key(instance), f"Instance downtimed: {instance}")
 
 
 async def _begin_maintenance(asked: Asked) -> Any:
     instance = asked.instance()
-    await asked.client.call(
-        REGISTRY, "BeginMaintenance", target=_target(instance), owner=asked.at(2), reason=asked.at(3)
-    )
-    return Envelope(values.key(instance), f"Maintenance begun: {values.name_of(instance)}")
+    await asked.client.call(REGISTRY, "BeginMaintenance", instance=instance, owner=asked.at(2), reason=asked.at(3))
+    return Envelope(values.key(instance), f"Maintenance begun: {instance}")
 
 
 def _end(method: str) -> Handler:
     async def handler(asked: Asked) -> Any:
         instance = asked.instance()
-        await asked.client.call(REGISTRY, method, target=_target(instance), owner=asked.user)
-        return Envelope(values.key(instance), f"{method}: {values.name_of(instance)}")
+        await asked.client.call(REGISTRY, method, instance=instance, owner=asked.user)
+        return Envelope(values.key(instance), f"{method}: {instance}")
 
     return handler
 
@@ -187,14 +180,14 @@ async def _register_candidate(asked: Asked) -> Any:
     except ValueError:
         raise BadRequest(f"{asked.at(2)} is none of must, prefer, neutral, prefer_not, must_not") from None
     await asked.client.call(REGISTRY, "SetPromotionRule", instance=instance, rule=rule, owner=asked.user)
-    return Envelope(values.key(instance), f"Registered candidate: {values.name_of(instance)}")
+    return Envelope(values.key(instance), f"Registered candidate: {instance}")
 
 
 async def _tag(asked: Asked) -> Any:
     name, _, value = (asked.query.get("tag") or "=".join(asked.path[2:4])).partition("=")
     instance = asked.instance()
     await asked.client.call(REGISTRY, "SetTag", instance=instance, name=name, value=value, owner=asked.user)
-    return Envelope(values.key(instance), f"{values.name_of(instance)} tagged with {name}")
+    return Envelope(values.key(instance), f"{instance} tagged with {name}")
 
 
 async def _untag(asked: Asked) -> Any:
@@ -264,16 +257,16 @@ async def _recover(asked: Asked) -> Any:
     """Start the recovery for a finding. `orchestrator-client` calls this twice, and gets the same recovery."""
     failed = asked.instance()
     by_finding = (recovery for recovery in await recoveries(asked, instance=failed) if recovery.orchestrator_code)
-    newest = next((recovery for recovery in by_finding if recovery.failed == failed), None)
+    newest = next((recovery for recovery in by_finding if recovery.instance == failed), None)
     if newest is not None and _answers_again(newest):
         started = newest
     else:
-        started = (await asked.client.call(RECOVERY, "StartRecovery", failed=failed, requested_by=asked.user)).recovery
+        started = (await asked.client.call(RECOVERY, "StartRecovery", instance=failed, owner=asked.user)).recovery
     ended = await _ended(asked, started)
     return Envelope(ended.details["SuccessorKey"], ended.message)
 
 
-def _cluster_and_target(path: list[str]) -> tuple[str, pb.Endpoint | None]:
+def _cluster_and_target(path: list[str]) -> tuple[str, str | None]:
     """Return the cluster, named by a hint or by host and port, and the designated instance after it, if any."""
     size = 1 if len(path) % 2 else 2
     return hint_of(path[:size]), endpoint(path[size], path[size + 1]) if len(path) > size + 1 else None
@@ -285,7 +278,7 @@ def _takeover(method: str, **fields: Any) -> Handler:
     async def handler(asked: Asked) -> Any:
         cluster, target = _cluster_and_target([part for part in asked.path if part])
         started = await asked.client.call(
-            RECOVERY, method, cluster=cluster, target=target, requested_by=asked.user, reason=_REASON, **fields
+            RECOVERY, method, cluster=cluster, target=target, owner=asked.user, reason=_REASON, **fields
         )
         return await _ended(asked, started.recovery)
 
@@ -344,13 +337,13 @@ async def _clear_names(asked: Asked) -> Any:
 
 
 ACTIONS: Final[Mapping[str, Handler]] = {
-    "relocate": _below("Relocate", "below"),
-    "relocate-below": _below("Relocate", "below"),
-    "move-gtid": _below("Relocate", "below"),
-    "move-below-gtid": _below("Relocate", "below"),
-    "move-below": _below("MoveBelow", "sibling"),
+    "relocate": _below("Relocate"),
+    "relocate-below": _below("Relocate"),
+    "move-gtid": _below("Relocate"),
+    "move-below-gtid": _below("Relocate"),
+    "move-below": _below("MoveBelow"),
     "move-up": _simple("MoveUp"),
-    "repoint": _below("Repoint", "source"),
+    "repoint": _below("Repoint"),
     "make-co-master": _simple("MakeCoPrimary"),
     "take-siblings": _simple("TakeSiblings"),
     "relocate-replicas": _relocate_replicas,

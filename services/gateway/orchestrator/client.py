@@ -10,8 +10,9 @@ from uuid import uuid4
 from connectrpc.errors import ConnectError
 from primacy.topology.v1 import topology_pb2 as pb
 
-from services.gateway.orchestrator.values import Inventory, host_port, name_of
+from services.gateway.orchestrator.values import Inventory, host_port
 from services.gateway.rpc import Calls, Method, error_json
+from services.shared.topology.key import InstanceKey
 
 DISCOVERY: Final = "discovery.v1.DiscoveryService"
 ANALYSIS: Final = "analysis.v1.AnalysisService"
@@ -38,10 +39,10 @@ class BadRequest(Exception):
         return self.problem
 
 
-def endpoint(host: str, port: str) -> pb.Endpoint:
+def endpoint(host: str, port: str) -> str:
     if not host or not port.isdecimal() or int(port) > 65535:
         raise BadRequest(f"{host}:{port} is not an instance")
-    return pb.Endpoint(host=host.strip("[]"), port=int(port))
+    return str(InstanceKey.of(host.strip("[]"), int(port)))
 
 
 def hint_of(parts: Sequence[str]) -> str:
@@ -85,8 +86,8 @@ class ServiceClient:
         """Return the topology of a cluster, named by alias, id or a member; of all for an empty hint."""
         return Inventory((await self.call(DISCOVERY, "GetTopology", cluster=hint)).snapshot)
 
-    async def instance(self, wanted: pb.Endpoint) -> tuple[pb.Instance, Inventory]:
-        name = name_of(wanted)
+    async def instance(self, wanted: str) -> tuple[pb.Instance, Inventory]:
+        name = wanted
         fleet = await self.fleet(name)
         instance = fleet.instances.get(name) or next(
             (instance for instance in fleet.instances.values() if wanted in instance.other_endpoints), None

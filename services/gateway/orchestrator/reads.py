@@ -28,6 +28,7 @@ from services.gateway.orchestrator.client import (
     endpoint,
     hint_of,
 )
+from services.shared.topology.convert import key_from_proto
 
 _MOST_OSC: Final = 4
 _RECENT: Final = 200
@@ -62,7 +63,7 @@ class Asked:
         """Return a part of the path; empty if it has fewer."""
         return self.path[index] if index < len(self.path) else ""
 
-    def instance(self, index: int = 0) -> pb.Endpoint:
+    def instance(self, index: int = 0) -> str:
         return endpoint(self.at(index), self.at(index + 1))
 
     @property
@@ -145,8 +146,7 @@ async def _search(asked: Asked) -> Any:
     instances = [
         instance
         for instance in fleet.instances.values()
-        if text
-        in f"{values.name_of(instance.endpoint)} {instance.alias} {instance.version} {instance.hostname}".lower()
+        if text in f"{instance.endpoint} {instance.alias} {instance.version} {instance.hostname}".lower()
         or text in fleet.clusters.get(instance.cluster_id, pb.Cluster()).alias.lower()
     ]
     return values.listed(instances, fleet)
@@ -181,7 +181,7 @@ async def _can_replicate(asked: Asked) -> Any:
     """Plan the move without making it."""
     below = asked.instance(2)
     planned = await asked.client.call(
-        TOPOLOGY, "Relocate", instance=asked.instance(), below=below, validate_only=True, requested_by=asked.user
+        TOPOLOGY, "Relocate", instance=asked.instance(), source=below, validate_only=True, owner=asked.user
     )
     already = planned.change.refusal == change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO
     refusal = "" if already else planned.change.refusal_reason
@@ -191,7 +191,7 @@ async def _can_replicate(asked: Asked) -> Any:
 async def _errant(asked: Asked) -> Any:
     instance, _ = await asked.client.instance(asked.instance())
     if not instance.errant_gtid_set:
-        raise BadRequest(f"{values.name_of(instance.endpoint)} has no errant transactions")
+        raise BadRequest(f"{instance.endpoint} has no errant transactions")
     raise BadRequest(
         f"binary logs are not searched; errant transactions are {instance.errant_gtid_set}: mysqlbinlog --include-gtids"
     )
@@ -218,26 +218,26 @@ async def _tag_value(asked: Asked) -> Any:
     return tags[0].value
 
 
-async def tagged(client: ServiceClient, text: str) -> list[pb.Endpoint]:
+async def tagged(client: ServiceClient, text: str) -> list[str]:
     """Return the instances that have all tags of a list such as `role=backup,old`; `~old` = that do not have it.
 
     Raises:
         BadRequest: It names no tag that an instance must have.
     """
-    chosen: set[tuple[str, int]] | None = None
-    excluded: set[tuple[str, int]] = set()
+    chosen: set[str] | None = None
+    excluded: set[str] = set()
     for part in filter(None, (term.strip() for term in text.split(","))):
         name, equals, value = part.lstrip("~").partition("=")
         wanted = {"value": value} if equals else {}
         tags = await client.listed(REGISTRY, "ListTags", "tags", name=name, **wanted)
-        having = {(tag.instance.host, tag.instance.port) for tag in tags}
+        having = {tag.instance for tag in tags}
         if part.startswith("~"):
             excluded |= having
         else:
             chosen = having if chosen is None else chosen & having
     if chosen is None:
         raise BadRequest("name a tag")
-    return [pb.Endpoint(host=host, port=port) for host, port in sorted(chosen - excluded)]
+    return sorted(chosen - excluded, key=key_from_proto)
 
 
 async def _tagged(asked: Asked) -> Any:
@@ -261,7 +261,7 @@ async def _maintenances(asked: Asked) -> Any:
     return [
         {
             "MaintenanceId": maintenance.maintenance_id,
-            "Key": values.key(maintenance.target.instance),
+            "Key": values.key(maintenance.instance),
             "Owner": maintenance.written.owner,
             "Reason": maintenance.written.reason,
             "IsActive": True,
@@ -276,10 +276,10 @@ async def _in_maintenance(asked: Asked) -> Any:
 
 
 async def _resolve(asked: Asked) -> Any:
-    response = await asked.client.call(DISCOVERY, "Resolve", endpoint=asked.instance(), connect=True)
+    response = await asked.client.call(DISCOVERY, "Resolve", instance=asked.instance(), connect=True)
     if not response.connected:
         raise BadRequest(response.error or "it does not accept connections")
-    return Envelope(values.name_of(response.endpoint), "Instance resolved")
+    return Envelope(response.endpoint, "Instance resolved")
 
 
 async def recoveries(asked: Asked, **fields: Any) -> list[recovery_pb2.Recovery]:

@@ -13,7 +13,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
-from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.convert import instance_from_proto, key_from_proto
 from services.shared.topology.server import GroupMemberState
 
 Values = dict[str, Any]
@@ -30,17 +30,14 @@ _THREADS: Final = {
 """States of a replication thread as orchestrator numbers them."""
 
 
-def name_of(endpoint: pb.Endpoint) -> str:
-    return host_port(endpoint.host, str(endpoint.port))
-
-
 def host_port(host: str, port: str) -> str:
     """Return `host:port`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host and not host.startswith("[") else f"{host}:{port}"
 
 
-def key(endpoint: pb.Endpoint) -> Values:
-    return {"Hostname": endpoint.host, "Port": endpoint.port}
+def key(endpoint: str) -> Values:
+    host, port = key_from_proto(endpoint)
+    return {"Hostname": host, "Port": port}
 
 
 def _time(timestamp: Timestamp) -> str:
@@ -62,18 +59,16 @@ class Inventory:
     def __init__(self, snapshot: pb.TopologySnapshot) -> None:
         self.clusters: Mapping[str, pb.Cluster] = {cluster.cluster_id: cluster for cluster in snapshot.clusters}
         self.instances: Mapping[str, pb.Instance] = {
-            name_of(instance.endpoint): instance
-            for instance in sorted(
-                snapshot.instances, key=lambda instance: (instance.endpoint.host, instance.endpoint.port)
-            )
+            instance.endpoint: instance
+            for instance in sorted(snapshot.instances, key=lambda instance: key_from_proto(instance.endpoint))
         }
         self._replicas: dict[str, list[pb.Instance]] = {}
         for instance in self.instances.values():
             for channel in instance.channels:
-                self._replicas.setdefault(name_of(channel.source), []).append(instance)
+                self._replicas.setdefault(channel.source, []).append(instance)
 
     def replicas_of(self, instance: pb.Instance) -> Sequence[pb.Instance]:
-        return self._replicas.get(name_of(instance.endpoint), ())
+        return self._replicas.get(instance.endpoint, ())
 
     def roots(self) -> list[pb.Instance]:
         return [
@@ -81,18 +76,16 @@ class Inventory:
         ]
 
     def _source(self, instance: pb.Instance) -> pb.Instance | None:
-        return next(
-            (source for channel in instance.channels if (source := self.instances.get(name_of(channel.source)))), None
-        )
+        return next((source for channel in instance.channels if (source := self.instances.get(channel.source))), None)
 
     def primaries(self) -> list[pb.Instance]:
-        names = [name_of(cluster.primary) for cluster in self.clusters.values() if cluster.HasField("primary")]
+        names = [cluster.primary for cluster in self.clusters.values() if cluster.primary]
         return [self.instances[name] for name in names if name in self.instances]
 
     def cluster_name(self, cluster_id: str) -> str:
         """Return the name that orchestrator would give to a cluster: the endpoint of its primary."""
         cluster = self.clusters.get(cluster_id, pb.Cluster())
-        return name_of(cluster.primary) if cluster.HasField("primary") else cluster_id
+        return cluster.primary if cluster.primary else cluster_id
 
     def cluster(self, cluster_id: str) -> Values:
         cluster = self.clusters.get(cluster_id, pb.Cluster())
@@ -157,8 +150,8 @@ def _replication(instance: pb.Instance) -> Values:
     return {
         "MasterKey": key(channel.source) if instance.channels else _NO_KEY,
         "MasterUUID": channel.source_uuid,
-        "IsDetachedMaster": channel.HasField("configured_source"),
-        "IsDetached": channel.HasField("configured_source"),
+        "IsDetachedMaster": bool(channel.configured_source),
+        "IsDetached": bool(channel.configured_source),
         "Slave_SQL_Running": sql == _RUNNING,
         "Slave_IO_Running": io == _RUNNING,
         "ReplicationSQLThreadRuning": sql == _RUNNING,
@@ -254,7 +247,7 @@ def _decisions(instance: pb.Instance) -> Values:
 
 def analysis(finding: analysis_pb2.Finding, fleet: Inventory) -> Values:
     counts, replicas = finding.counts, [key(replica) for replica in finding.replicas]
-    instance = fleet.instances.get(name_of(finding.instance), pb.Instance())
+    instance = fleet.instances.get(finding.instance, pb.Instance())
     return {
         "AnalyzedInstanceKey": key(finding.instance),
         "AnalyzedInstanceMasterKey": key(finding.sources[0]) if finding.sources else _NO_KEY,
@@ -304,12 +297,12 @@ def recovery(record: recovery_pb2.Recovery) -> Values:
         "Id": recovery_number(record.recovery_id),
         "UID": record.recovery_id,
         "AnalysisEntry": {
-            "AnalyzedInstanceKey": key(record.failed),
-            "ClusterDetails": {"ClusterName": name_of(record.failed), "ClusterAlias": record.cluster_alias},
+            "AnalyzedInstanceKey": key(record.instance),
+            "ClusterDetails": {"ClusterName": record.instance, "ClusterAlias": record.cluster_alias},
             "Analysis": record.orchestrator_code,
             "Description": record.description,
         },
-        "SuccessorKey": key(record.successor) if record.HasField("successor") else None,
+        "SuccessorKey": key(record.successor) if record.successor else None,
         "IsActive": record.state == recovery_pb2.Recovery.STATE_RUNNING,
         "IsSuccessful": record.state in _SUCCEEDED,
         "LostReplicas": [key(replica) for replica in record.lost_replicas],
@@ -328,7 +321,7 @@ def steps(record: recovery_pb2.Recovery) -> list[Values]:
         {
             "RecoveryUID": record.recovery_id,
             "AuditAt": _time(step.start_time),
-            "Message": f"{name_of(step.instance)}: {step.outcome or step.error or '; '.join(step.statements)}",
+            "Message": f"{step.instance}: {step.outcome or step.error or '; '.join(step.statements)}",
         }
         for step in record.steps
     ]
@@ -351,10 +344,10 @@ def tree(fleet: Inventory, describe: Callable[[pb.Instance], str], separator: st
 def _rows(
     fleet: Inventory, instance: pb.Instance, depth: int, above: frozenset[str]
 ) -> Iterator[tuple[str, pb.Instance]]:
-    name = name_of(instance.endpoint)
+    name = instance.endpoint
     yield f"{'  ' * (depth - 1)}+ {name}" if depth else name, instance
     for replica in fleet.replicas_of(instance):
-        is_new = name_of(replica.endpoint) not in above and not replica.co_primary
+        is_new = replica.endpoint not in above and not replica.co_primary
         if is_new and depth < _MOST_DEPTH:
             yield from _rows(fleet, replica, depth + 1, above | {name})
 

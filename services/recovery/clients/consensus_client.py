@@ -162,7 +162,7 @@ class ConsensusClient:
             request_id=request_id,
             owner=owner,
             reason=reason,
-            target=registry_pb2.Target(instance=key_to_proto(instance)),
+            instance=key_to_proto(instance),
             duration=duration_to_proto(length),
             force=True,
         )
@@ -170,8 +170,9 @@ class ConsensusClient:
         await _call("", call)
 
     async def end_downtime(self, request_id: str, instance: InstanceKey, owner: str, reason: str) -> None:
-        target = registry_pb2.Target(instance=key_to_proto(instance))
-        request = registry_pb2.EndDowntimeRequest(request_id=request_id, owner=owner, reason=reason, target=target)
+        request = registry_pb2.EndDowntimeRequest(
+            request_id=request_id, owner=owner, reason=reason, instance=key_to_proto(instance)
+        )
         call = self.registry.EndDowntime(request, timeout=_WRITE_TIMEOUT_S, metadata=forwarded_caller())
         await _call("", call)
 

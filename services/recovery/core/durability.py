@@ -24,7 +24,7 @@ from services.shared.registry.durability import (
 )
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto, key_to_proto
+from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -198,9 +198,9 @@ def state_to_remember(situation: Situation, read_time: datetime, journal_index: 
         state.timeout.FromTimedelta(min(waits.timeout or _STOCK_TIMEOUT, FOREVER))
         state.wait_point = waits.wait_point
     state.cluster_id, state.strict = situation.cluster_id, bool(durability and durability.is_strict)
-    state.primary.host, state.primary.port = primary.key.host, primary.key.port
+    state.primary = str(primary.key)
     del state.acknowledgers[:]
-    state.acknowledgers.extend(filter(None, map(key_to_proto, sorted(listed - {primary.key}, key=str))))
+    state.acknowledgers.extend(sorted(map(str, listed - {primary.key})))
     channels = (channel for replica in replicas.values() for channel in replica.channels)
     if like := next((channel for channel in channels if channel.source == primary.key and channel.replicating), None):
         kept = ReplicationChannel(

@@ -20,7 +20,6 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, journal_pb2, lease_pb2, primary_pb2, registry_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.change.outcome import has_no_effect, last_attempt
 from services.recovery.core.gates.attempts import Attempt
@@ -137,17 +136,21 @@ def _map_with_sets(
 _map_with_sets(AcknowledgedTransactions, pb.Acknowledged, "gtid_set")
 _map_with_sets(Loss, pb.Loss, "gtid_set", names={"transaction_count": ""})
 _map_with_sets(ExtraTransactions, pb.ExtraTransactions, "never_acknowledged", "possibly_acknowledged", "unknown")
-change_plan_to_proto = mapping(ChangePlan, pb.TopologyChange, without=("change_id", "state", "error"))[0]
-_plan_to_proto = mapping(Plan, pb.Plan, names={"followers": ""})[0]
+change_plan_to_proto = mapping(
+    ChangePlan, pb.TopologyChange, names={"target": "source"}, without=("change_id", "state", "error")
+)[0]
+_plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers": ""})[0]
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
-_recovery_to_proto, _recovery_from_proto = mapping(Recovery, pb.Recovery)
+_recovery_to_proto, _recovery_from_proto = mapping(
+    Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid"}
+)
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
 blocked_to_proto = mapping(BlockedFinding, pb.BlockedFinding)[0]
 attempt_to_proto = mapping(Attempt, pb.Attempt)[0]
 
 
-def keys_to_proto(keys: Iterable[InstanceKey]) -> list[topology_pb2.Endpoint]:
-    return [topology_pb2.Endpoint(host=key.host, port=key.port) for key in keys]
+def keys_to_proto(keys: Iterable[InstanceKey]) -> list[str]:
+    return [str(key) for key in keys]
 
 
 def with_short_texts(candidates: Sequence[PromotionCandidate]) -> tuple[PromotionCandidate, ...]:

@@ -1,4 +1,4 @@
-"""Requests as values: checks every field, and raises `InvalidField` with the name of the malformed one. Pure."""
+"""Requests as values: checks every field, and raises `InvalidField` with the names of the malformed ones. No I/O."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf import duration_pb2
@@ -18,10 +19,11 @@ from services.recovery.core.gates.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoverySelection, Terms
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
-from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.callers import current_caller
+from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import duration_from_proto
 from services.shared.runtime.paging import Place
-from services.shared.topology.requests import key_from_request, time_from_request, words_from_request
+from services.shared.topology.requests import SERVER_FIELDS, key_from_request, time_from_request, words_from_request
 
 _LONGEST: Final = timedelta(seconds=60)
 _LONGEST_CHANNEL: Final = 64
@@ -40,17 +42,19 @@ Timed = pb.StartRecoveryRequest | pb.StartFailoverRequest | pb.StartSwitchoverRe
 
 
 def timeout_from_proto(message: Timed) -> timedelta | None:
-    if not message.HasField("catch_up_timeout"):
-        return None
-    timeout = duration_from_proto(message.catch_up_timeout)
+    return _catch_up(message.catch_up_timeout, "catch_up_timeout") if message.HasField("catch_up_timeout") else None
+
+
+def _catch_up(duration: duration_pb2.Duration, field: str) -> timedelta:
+    timeout = duration_from_proto(duration)
     if not timedelta() < timeout <= timedelta(days=1):
-        raise InvalidField("catch_up_timeout", "is not between 0 and one day")
+        raise InvalidField(field, "is not between 0 and one day")
     return timeout
 
 
 def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequest) -> Terms:
     terms = Terms(
-        key_from_request(request.target, "target") if request.HasField("target") else None,
+        key_from_request(request.target, "target") if request.target else None,
         catch_up_timeout=timeout_from_proto(request),
         reason=words_from_request(request.reason, "reason"),
         skip_hooks=request.skip_hooks,
@@ -63,7 +67,7 @@ def terms_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRequ
 
 def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartRebuildRequest) -> Precondition:
     epoch = request.expected_epoch if request.HasField("expected_epoch") else None
-    if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.HasField("expected_target"):
+    if isinstance(request, pb.StartFailoverRequest | pb.StartSwitchoverRequest) and request.expected_target:
         return Precondition(epoch, key_from_request(request.expected_target, "expected_target"))
     return Precondition(epoch)
 
@@ -88,28 +92,45 @@ def _delay(duration: duration_pb2.Duration, field: str) -> timedelta:
     return delay
 
 
-_REQUIRED: Final = ("instance", "below", "sibling")
-_TARGETS: Final = ("below", "source", "sibling")
 _CHECKED: Final[Mapping[str, Callable[[Any, str], object]]] = {
     "request_id": request_id_from_proto,
-    "requested_by": words_from_request,
+    "owner": lambda text, field: words_from_request(text, field) or current_caller().name,
     "reason": words_from_request,
     "channel": _channel,
     "timeout": _timeout,
+    "catch_up_timeout": _catch_up,
     "delay": _delay,
-    **dict.fromkeys(("instance", *_TARGETS), key_from_request),
+    **dict.fromkeys(SERVER_FIELDS, key_from_request),
 }
+
+
+def fields_from_request(request: Message, *required: str) -> dict[str, Any]:
+    """Return the fields of a request as values, by name, or raise `InvalidField` with all invalid ones.
+
+    Absent fields and empty servers are left out, unless they are `required`. The default of `owner` is the caller.
+    """
+
+    def parse(name: str) -> object:
+        value = getattr(request, name)
+        if name in required and name not in SERVER_FIELDS and not value:
+            raise InvalidField(name, "is required")
+        return _CHECKED[name](value, name) if name in _CHECKED else value
+
+    given = {field.name for field, _ in request.ListFields()} | set(required)
+    return parse_all(
+        **{
+            field.name: partial(parse, field.name)
+            for field in request.DESCRIPTOR.fields
+            if field.name in given or not (field.has_presence or field.name in SERVER_FIELDS)
+        }
+    )
 
 
 def change_request_from_proto(kind: ChangeKind, message: Message) -> ChangeRequest:
     """Return a request of `TopologyService` as value; missing fields have their defaults."""
-    given: dict[str, Any] = {}
-    for field in message.DESCRIPTOR.fields:
-        name = field.name
-        if name != "validate_only" and (name in _REQUIRED or not field.has_presence or message.HasField(name)):
-            value = getattr(message, name)
-            given["target" if name in _TARGETS else name] = _CHECKED[name](value, name) if name in _CHECKED else value
-    return ChangeRequest(kind, **given)
+    given = fields_from_request(message, "instance", *(() if kind is ChangeKind.REPOINT else ("source",)))
+    del given["validate_only"]
+    return ChangeRequest(kind, target=given.pop("source", None), **given)
 
 
 def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:
@@ -123,7 +144,7 @@ def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:
         raise InvalidField("states", "contains an unknown one")
     return RecoveryFilter(
         cluster=request.cluster,
-        instance=key_from_request(request.instance, "instance") if request.HasField("instance") else None,
+        instance=key_from_request(request.instance, "instance") if request.instance else None,
         states=frozenset(state for state in states if state is not None),
         kinds=frozenset(kind for kind in kinds if kind is not None),
         since=time_from_request(request, "since_time"),
@@ -139,7 +160,9 @@ def attempt_place(attempt: Attempt) -> Place:
 
 def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry_pb2.Written, RecoverySelection]:
     """Return the author and comment of an acknowledgement, and the recoveries that it covers."""
-    by = registry_pb2.Written(owner=_text(request.owner, "owner"), reason=_text(request.comment, "comment"))
+    by = registry_pb2.Written(
+        owner=_text(request.owner or current_caller().name, "owner"), reason=_text(request.comment, "comment")
+    )
     match request.WhichOneof("which"):
         case "all":
             return by, RecoverySelection()

@@ -70,7 +70,7 @@ def requested_change(node: RecoveryNode, plan: ChangePlan, request: ChangeReques
         plan.cluster_id,
         plan.instance,
         recovery_id=request.request_id,
-        started_by=request.requested_by or "operator",
+        started_by=request.owner or "operator",
         cluster_alias=cluster.alias if cluster is not None else "",
         change=plan,
     )

@@ -89,7 +89,7 @@ class Requests:
         failed: InstanceKey,
         request_id: str,
         terms: Terms,
-        requested_by: str,
+        owner: str,
         expected: Precondition = UNCONDITIONAL,
     ) -> Recovery:
         """Start the requested recovery of an instance; return it as registered."""
@@ -100,7 +100,7 @@ class Requests:
         failed = self._state.snapshot.known_as(failed)
         epoch = self._require_epoch(str(failed), expected.epoch)
         finding = self._recoverable(failed)
-        recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, requested_by)
+        recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, owner)
         return await self._start(replace(recovery, terms=terms), epoch)
 
     async def start_on(
@@ -109,7 +109,7 @@ class Requests:
         kind: RecoveryKind,
         terms: Terms,
         request_id: str,
-        requested_by: str,
+        owner: str,
         expected: Precondition = UNCONDITIONAL,
     ) -> tuple[Recovery, Plan | None]:
         """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
@@ -133,9 +133,7 @@ class Requests:
             raise PlanRefused(str(planned.failed), PlanRefusal.TARGET_NOT_PROMOTABLE, reason)
         primary, of = self._primary_of(cluster)
         terms = replace(terms, target=self._target(primary, terms, expected))
-        recovery = requested_recovery(
-            self._node, of, primary, kind, terms, recovery_id=request_id, started_by=requested_by
-        )
+        recovery = requested_recovery(self._node, of, primary, kind, terms, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch), planned
 
     async def plan_on(
@@ -177,7 +175,7 @@ class Requests:
         return epoch
 
     async def start_rejoin(
-        self, instance: InstanceKey, request_id: str, requested_by: str, expected: Precondition = UNCONDITIONAL
+        self, instance: InstanceKey, request_id: str, owner: str, expected: Precondition = UNCONDITIONAL
     ) -> Recovery:
         """Make a server that came back a replica of the current primary; return the recovery as registered."""
         known = self._state.records.get(request_id) if request_id else None
@@ -196,9 +194,7 @@ class Requests:
             raise PlanRefused(
                 str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
             )
-        recovery = attachment(
-            self._node, planned.kind, primary, server, recovery_id=request_id, started_by=requested_by
-        )
+        recovery = attachment(self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch)
 
     async def start_rebuild(
@@ -206,7 +202,7 @@ class Requests:
         instance: InstanceKey,
         cluster: str,
         request_id: str,
-        requested_by: str,
+        owner: str,
         expected: Precondition = UNCONDITIONAL,
     ) -> Recovery:
         """Replace the data of a server, and attach it in a cluster (empty: its own); return the registered recovery."""
@@ -219,12 +215,10 @@ class Requests:
         if planned.refusal is not None:
             raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
         self._policies.require(server.cluster_id, server.key)
-        if server.maintenance is not None and server.maintenance.owner != requested_by:
+        if server.maintenance is not None and server.maintenance.owner != owner:
             raise InMaintenance(str(server.key), server.maintenance.owner, server.maintenance.reason)
         primary = self._state.primaries[self._state.cluster_of(cluster) or server.cluster_id]
-        recovery = attachment(
-            self._node, planned.kind, primary, server, recovery_id=request_id, started_by=requested_by
-        )
+        recovery = attachment(self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch)
 
     async def plan_rebuild(self, instance: InstanceKey, cluster: str) -> Plan:
@@ -269,7 +263,7 @@ class Requests:
             raise ClusterUnknown(name)
         return primary_to_replace(name, cluster, topology, self._state.primaries.get(cluster_id)), cluster
 
-    async def cancel(self, recovery_id: str, requested_by: str, reason: str) -> Recovery:
+    async def cancel(self, recovery_id: str, owner: str, reason: str) -> Recovery:
         """Roll back a recovery; return it once the rollback has begun."""
         record = self._state.records.get(recovery_id)
         if record is None:
@@ -278,7 +272,7 @@ class Requests:
             raise TooLateToCancel(recovery_id, "it has ended")
         self._node.require_may_act()
         try:
-            return await self._recoveries.cancel(recovery_id, f"{requested_by}: {reason}" if reason else requested_by)
+            return await self._recoveries.cancel(recovery_id, f"{owner}: {reason}" if reason else owner)
         except LeaseLost as error:
             raise DependencyUnavailable("recovery", str(error)) from None
 
@@ -419,7 +413,7 @@ class Requests:
         for key in sorted({step.instance for step in plan.steps if step.instance}):
             self._policies.require(plan.cluster_id, key)
             taken = instances[key].maintenance if key in instances else None
-            if taken is not None and taken.owner != request.requested_by:
+            if taken is not None and taken.owner != request.owner:
                 raise InMaintenance(str(key), taken.owner, taken.reason)
 
 

@@ -26,10 +26,7 @@ class Scope:
 
     @classmethod
     def of(cls, item: pb.Downtime | pb.Maintenance | pb.Policy) -> Scope:
-        subject = item if isinstance(item, pb.Policy) else item.target
-        if subject.HasField("instance"):
-            return cls(instance=key_from_proto(subject.instance))
-        return cls(subject.cluster_id)
+        return cls(instance=key_from_proto(item.instance)) if item.instance else cls(item.cluster_id)
 
     def __str__(self) -> str:
         if self.instance is not None:

@@ -25,7 +25,6 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.timestamp_pb2 import Timestamp
 from google.rpc import error_details_pb2, status_pb2
 from primacy.consensus.v1 import audit_pb2 as pb
-from primacy.topology.v1.topology_pb2 import Endpoint
 
 from services.shared.runtime.callers import PRESENTED_CALLER, current_caller
 from services.shared.runtime.errors import InvalidField
@@ -90,9 +89,6 @@ class _Writer:
         match value:
             case Duration() | Timestamp():
                 return self._text(value.ToJsonString())
-            case Endpoint():
-                host = f"[{value.host}]" if ":" in value.host else value.host
-                return self._text(f"{host}:{value.port}")
             case Message():
                 return self.fields(value)
             case bytes():
@@ -243,7 +239,7 @@ def _message_type(method: str, which: str) -> Any:
 
 def _claimed_name(request: Message) -> str:
     """Return the name of the requester according to the request, which is not verified."""
-    return str(getattr(request, "requested_by", "") or getattr(request, "owner", ""))
+    return str(getattr(request, "owner", ""))
 
 
 def recovery_id_of(method: str, response: Any) -> str:

@@ -16,10 +16,8 @@ from pathlib import Path
 from typing import Any, Final, Self, TypeVar
 
 import grpc
-from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.runtime.callers import FORWARDED_CALLER, PRESENTED_CALLER, Caller, current_caller, set_caller
 from services.shared.runtime.errors import DomainError, InvalidField
@@ -29,7 +27,7 @@ from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_n
 from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.roles import REQUIRED, Role, Roles, TokenRefused
 from services.shared.runtime.settings import ServiceSettings
-from services.shared.topology.requests import key_from_request
+from services.shared.topology.requests import SERVER_FIELDS, key_from_request
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -254,10 +252,8 @@ def named_by(method: str, request: Any) -> tuple[str, ...]:
 def _named_in(message: Any) -> Iterator[str]:
     for field, content in message.ListFields():
         for value in content if field.is_repeated else (content,):
-            if isinstance(value, topology_pb2.Endpoint):
+            if field.name in SERVER_FIELDS:
                 yield str(key_from_request(value, field.name))
-            elif isinstance(value, registry_pb2.Target):
-                yield from _named_in(value)
             elif field.name in _CLUSTER_FIELDS:
                 yield value
 

@@ -5,7 +5,9 @@ Each service adds its own classes in its core: one for each case that a caller h
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 
 class DomainError(Exception):
@@ -23,13 +25,41 @@ class DomainError(Exception):
 
 @dataclass
 class InvalidField(DomainError):
-    """A field of a request is invalid; `field` is its path in the proto (`endpoint.port`)."""
+    """A field of a request is invalid; `field` is its path in the proto (`policy.mode`).
+
+    Attributes:
+        further: Paths and problems of the other invalid fields of the request.
+    """
 
     field: str
     problem: str
+    further: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def violations(self) -> tuple[tuple[str, str], ...]:
+        """Paths and problems of all invalid fields."""
+        return (self.field, self.problem), *self.further
+
+    def facts(self) -> dict[str, str]:
+        """Return the first field and its problem; `BadRequest` has all of them."""
+        return {"field": self.field, "problem": self.problem}
 
     def __str__(self) -> str:
-        return f"{self.field}: {self.problem}"
+        return "; ".join(f"{field}: {problem}" for field, problem in self.violations)
+
+
+def parse_all(**parsers: Callable[[], Any]) -> dict[str, Any]:
+    """Return the results of the parsers by name, or raise one `InvalidField` with the violations of all, in order."""
+    values: dict[str, Any] = {}
+    violations: list[tuple[str, str]] = []
+    for name, parse in parsers.items():
+        try:
+            values[name] = parse()
+        except InvalidField as error:
+            violations += error.violations
+    if violations:
+        raise InvalidField(*violations[0], tuple(violations[1:]))
+    return values
 
 
 @dataclass

@@ -7,7 +7,7 @@ code.
 
 | value | message |
 |---|---|
-| `None` | an absent field, or `…_UNSPECIFIED` |
+| `None` | an absent field, an empty endpoint, or `…_UNSPECIFIED` |
 | `datetime` in UTC, `timedelta` | `Timestamp`, `Duration` |
 | `int` in milliseconds | `Timestamp`, `Duration` |
 | `tuple[…, ...]` | a repeated field |
@@ -181,7 +181,8 @@ def _expressions(name: str, hint: Any, default: Any, field: Any, scope: dict[str
         return f"[{name}_out(each) for each in {given}]", f"tuple([{name}_in(each) for each in {received}])"
     if optional:
         to_field = f"None if {given} is None else {name}_out({given})"
-        return to_field, f"{name}_in({received}) if has({field.name!r}) else None"
+        present = f"has({field.name!r})" if field.has_presence else received
+        return to_field, f"{name}_in({received}) if {present} else None"
     return f"{name}_out({given})", f"{name}_in({received})"
 
 

@@ -66,8 +66,11 @@ ErrorTable = Mapping[type[errors.DomainError], ErrorRule]
 
 def _bad_request(error: errors.DomainError) -> tuple[Message, ...]:
     assert isinstance(error, errors.InvalidField)
-    violation = error_details_pb2.BadRequest.FieldViolation(field=shown(error.field), description=shown(error.problem))
-    return (error_details_pb2.BadRequest(field_violations=[violation]),)
+    violations = [
+        error_details_pb2.BadRequest.FieldViolation(field=shown(field), description=shown(problem))
+        for field, problem in error.violations
+    ]
+    return (error_details_pb2.BadRequest(field_violations=violations),)
 
 
 def _retry_info(error: errors.DomainError) -> tuple[Message, ...]:
@@ -127,6 +130,9 @@ def _shorten(detail: Message, room: int) -> None:
     if isinstance(detail, error_details_pb2.PreconditionFailure):
         while detail.violations and detail.ByteSize() + _PACKING > room:
             del detail.violations[-1]
+    elif isinstance(detail, error_details_pb2.BadRequest):
+        while len(detail.field_violations) > 1 and detail.ByteSize() + _PACKING > room:
+            del detail.field_violations[-1]
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,26 +5,30 @@ The fields have the same names, except where a function says otherwise.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.runtime.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance, PromotionRule
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, split_endpoint
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 
-def key_to_proto(key: InstanceKey | None) -> pb.Endpoint | None:
-    """Convert an endpoint; None becomes an absent field."""
-    return None if key is None else pb.Endpoint(host=key.host, port=key.port)
+def key_to_proto(key: InstanceKey | None) -> str:
+    """Return `host:port`; None becomes an empty field."""
+    return "" if key is None else str(key)
 
 
-def key_from_proto(endpoint: pb.Endpoint) -> InstanceKey:
-    """Convert an endpoint from one of our services; check `HasField` first."""
-    return InstanceKey.of(endpoint.host, endpoint.port)
+@lru_cache(maxsize=65536)  # Each message of a stream repeats the endpoints of the fleet.
+def key_from_proto(endpoint: str) -> InstanceKey:
+    """Convert an endpoint from one of our services, which need not be valid; an empty one has no host and port 0."""
+    host, port = split_endpoint(endpoint)
+    return InstanceKey.of(host, int(port) if endpoint else 0)
 
 
 convert_with(InstanceKey, key_to_proto, key_from_proto)

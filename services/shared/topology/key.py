@@ -46,7 +46,7 @@ class InstanceKey(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Self:
         """Parse `host`, `host:port` or `[ipv6]:port`, or raise `ValueError`; the default port is 3306."""
-        host, port = _split(text.strip())
+        host, port = split_endpoint(text.strip())
         if host_fault(host):
             raise ValueError(f"{text!r} is not host:port")
         if not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535:
@@ -72,7 +72,7 @@ def host_fault(text: str) -> str:
     if text in ("", "."):
         return "is required: the host name or address of an instance"
     if ":" in text and (not _IPV6.fullmatch(text) or _address(text) is None):
-        return "is not a host name or address; the port has a separate field"
+        return "is not a host name or address"
     if ":" not in text and (len(text) > 255 or not _NAME.fullmatch(text)):
         return "is not a host name or address"
     return ""
@@ -94,7 +94,8 @@ def _address(text: str) -> str | None:
         return None
 
 
-def _split(text: str) -> tuple[str, str]:
+def split_endpoint(text: str) -> tuple[str, str]:
+    """Return the host and the port of an endpoint, without checking them; the default port is 3306."""
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")
         return host, rest.removeprefix(":") or str(DEFAULT_PORT)

@@ -6,13 +6,16 @@ from datetime import datetime
 from typing import Final
 
 from google.protobuf.message import Message
-from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import time_from_proto
-from services.shared.topology.key import DEFAULT_PORT, InstanceKey, host_fault
+from services.shared.topology.key import InstanceKey
 
 MAX_WORDS: Final = 1_000
+SERVER_FIELDS: Final = frozenset(
+    {"instance", "instances", "source", "target", "expected_target", "primary", "acknowledgers"}
+)
+"""Names of the fields that contain servers, in requests and in items of the registry."""
 
 
 def words_from_request(text: str, field: str, longest: int = MAX_WORDS) -> str:
@@ -24,14 +27,14 @@ def words_from_request(text: str, field: str, longest: int = MAX_WORDS) -> str:
     return text
 
 
-def key_from_request(endpoint: pb.Endpoint, field: str) -> InstanceKey:
-    """Return the endpoint in a request (port 0 = 3306), or raise `InvalidField` for `field`."""
-    fault = host_fault(endpoint.host)
-    if fault:
-        raise InvalidField(f"{field}.host", fault)
-    if endpoint.port > 65535:
-        raise InvalidField(f"{field}.port", "is not between 1 and 65535")
-    return InstanceKey.of(endpoint.host, endpoint.port or DEFAULT_PORT)
+def key_from_request(endpoint: str, field: str) -> InstanceKey:
+    """Return the server in a request (`host:port`; the default port is 3306), or raise `InvalidField` for `field`."""
+    if not endpoint:
+        raise InvalidField(field, "is required: an instance as host:port")
+    try:
+        return InstanceKey.parse(endpoint)
+    except ValueError as error:
+        raise InvalidField(field, str(error)) from None
 
 
 def time_from_request(request: Message, field: str) -> datetime | None:

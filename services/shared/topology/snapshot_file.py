@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, cast
 
@@ -22,7 +22,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 from services.shared.mysql.dialect import flavor_of
 from services.shared.mysql.gtid import GtidFormatError, parse_gtid_set
 from services.shared.topology.convert import flavor_from_proto, flavor_to_proto, key_from_proto, snapshot_from_proto
-from services.shared.topology.key import DEFAULT_PORT, InstanceKey, host_fault
+from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -77,7 +77,7 @@ _LATEST_S: Final = 253_370_764_800
 
 
 class SnapshotFileError(ValueError):
-    """A file is not a valid topology; `field` is a path such as `instances[2].endpoint.port`, empty = no JSON."""
+    """A file is not a valid topology; `field` is a path such as `instances[2].endpoint`, empty = no JSON."""
 
     def __init__(self, field: str, line: int, problem: str) -> None:
         self.field = field
@@ -162,10 +162,12 @@ def read_snapshot(
     for path, problem in (*wrong_time(snapshot, "snapshot_time", ()), *_wrong_instances(snapshot)):
         raise _error(lines, path, problem)
     written = whole.get("instances") or []
-    for endpoint in _endpoints(snapshot, written):
-        endpoint.port = endpoint.port or DEFAULT_PORT
     by_key = {key_from_proto(instance.endpoint): raw for instance, raw in zip(snapshot.instances, written, strict=True)}
-    return SnapshotFile(_without_dead_ends(snapshot_from_proto(snapshot)), messages, lines, by_key)
+    try:
+        topology = snapshot_from_proto(snapshot)
+    except ValueError as error:
+        raise _error(lines, (), f"the port of an endpoint is not a number: {error}") from None
+    return SnapshotFile(_without_dead_ends(topology), messages, lines, by_key)
 
 
 def _respelled(value: Any, spellings: Spellings, path: Path, lines: Mapping[Path, int]) -> Any:
@@ -355,32 +357,20 @@ def _flavor(instance: pb.Instance) -> Flavor | None:
     return Flavor.MARIADB if _MARIADB_GTID.match(gtid_text) else Flavor.MYSQL
 
 
-def _endpoints(snapshot: pb.TopologySnapshot, written: Sequence[Any]) -> Iterator[pb.Endpoint]:
-    """Yield the endpoints for which an absent port is the default one; for a source, port 0 means no source."""
-    for instance, raw in zip(snapshot.instances, written, strict=True):
-        yield instance.endpoint
-        yield from instance.reported_replicas
-        for number, channel in enumerate(instance.channels):
-            if not _says(raw, "channels", number, "source", "port"):
-                yield channel.source
-    for cluster in snapshot.clusters:
-        if cluster.HasField("primary"):
-            yield cluster.primary
-
-
 def _wrong_instances(snapshot: pb.TopologySnapshot) -> Iterator[tuple[Path, str]]:
     """Yield errors that protobuf cannot detect: invalid endpoints, duplicate instances, invalid GTID sets."""
     seen: dict[InstanceKey, int] = {}
     for place, instance in enumerate(snapshot.instances):
         path: Path = ("instances", place)
         yield from _wrong_endpoint(instance.endpoint, (*path, "endpoint"))
-        key = InstanceKey.of(instance.endpoint.host, instance.endpoint.port or DEFAULT_PORT)
+        key = key_from_proto(instance.endpoint)
         if key in seen:
             yield (*path, "endpoint"), f"{key} is already in instances[{seen[key]}]"
         seen[key] = place
         for number, channel in enumerate(instance.channels):
-            if channel.source.host and not channel.source.host.startswith("//"):
-                yield from _wrong_endpoint(channel.source, (*path, "channels", number, "source"))
+            if channel.source:  # That of a detached replica begins with `//`; port 0 means no source.
+                source = channel.source.replace(DETACHED, "", 1).removesuffix(":0")
+                yield from _wrong_endpoint(source, (*path, "channels", number, "source"))
         for name in _TIMES:
             yield from wrong_time(instance.reading, name, (*path, "reading"))
         yield from _wrong_sets(instance, path)
@@ -392,12 +382,11 @@ def wrong_time(message: Message, name: str, path: Path) -> Iterator[tuple[Path, 
         yield (*path, name), "is not between the years 1970 and 9998"
 
 
-def _wrong_endpoint(endpoint: pb.Endpoint, path: Path) -> Iterator[tuple[Path, str]]:
-    fault = host_fault(endpoint.host)
-    if fault:
-        yield (*path, "host"), fault
-    if endpoint.port > 65535:
-        yield (*path, "port"), f"{endpoint.port} is not between 1 and 65535"
+def _wrong_endpoint(endpoint: str, path: Path) -> Iterator[tuple[Path, str]]:
+    try:
+        InstanceKey.parse(endpoint)
+    except ValueError as error:
+        yield path, str(error)
 
 
 def _wrong_sets(instance: pb.Instance, path: Path) -> Iterator[tuple[Path, str]]:

@@ -11,7 +11,6 @@ import pytest
 import pytest_asyncio
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.analysis.v1 import analysis_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
@@ -30,7 +29,7 @@ class Watch:
     async def explain(self) -> pb.Explanation:
         """Return why the primary has the finding it has."""
         host, _, port = self.fleet.primary.endpoint.rpartition(":")
-        instance = topology_pb2.Endpoint(host=host, port=int(port))
+        instance = f"{host}:{int(port)}"
         (explanation,) = (await self.stub.Explain(pb.ExplainRequest(instance=instance))).explanations
         return explanation
 

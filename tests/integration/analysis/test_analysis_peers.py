@@ -24,7 +24,7 @@ _WATCH_RECORDS = "primacy.consensus.v1.JournalService"
 HEALTHY = (a_primary(), a_replica(1), a_replica(2))
 DEAD = (a_primary(answers=False), a_replica(1, State.FAILING), a_replica(2, State.FAILING))
 ALWAYS = registry_pb2.Downtime(
-    target=registry_pb2.Target(instance=key_to_proto(PRIMARY)),
+    instance=key_to_proto(PRIMARY),
     begin_time=time_to_proto(at(0)),
     end_time=time_to_proto(at(10 * 365 * 86400)),
 )

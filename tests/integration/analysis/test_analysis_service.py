@@ -13,9 +13,9 @@ from google.rpc import error_details_pb2
 from grpc_health.v1 import health_pb2
 from grpc_status import rpc_status
 from primacy.analysis.v1 import analysis_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.runtime.status import parse_error
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Maintenance
 from services.shared.topology.key import InstanceKey
 from tests.integration.analysis.conftest import Analysis, FakeDiscovery
@@ -117,7 +117,7 @@ async def test_a_primary_only_we_cannot_reach_is_explained(analysis: Analysis, d
     discovery.snapshot = a_topology(a_primary(answers=False), a_replica(1), a_replica(2))
     await until_serving(analysis)
     await until_listed(analysis, "UnreachableMaster")
-    response = await analysis.stub.Explain(pb.ExplainRequest(instance=topology_pb2.Endpoint(host="db0", port=3306)))
+    response = await analysis.stub.Explain(pb.ExplainRequest(instance="db0:3306"))
     (explanation,) = response.explanations
     dead = next(rule for rule in explanation.rules if rule.kind == pb.FINDING_KIND_DEAD_PRIMARY)
     assert [condition.seen for condition in dead.conditions if not condition.holds] == [
@@ -178,7 +178,7 @@ async def test_what_is_weak_is_listed(analysis: Analysis, discovery: FakeDiscove
         first = await analysis.stub.ListFindings(request)
         request.page_token = first.next_page_token
         rest = await analysis.stub.ListFindings(request)
-        assert [(each.kind, each.instance.host) for each in (*first.findings, *rest.findings)] == [
+        assert [(each.kind, key_from_proto(each.instance).host) for each in (*first.findings, *rest.findings)] == [
             (pb.FINDING_KIND_SEVERAL_WRITABLE, "db2"),
             (pb.FINDING_KIND_REPLICA_UNFIT, "db2"),
         ]
@@ -194,7 +194,7 @@ async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
     discovery.snapshot = a_topology(hidden, a_replica(1, State.FAILING))
     await until_serving(analysis)
     await until_listed(analysis)
-    response = await analysis.stub.Explain(pb.ExplainRequest(instance=topology_pb2.Endpoint(host="db0", port=3306)))
+    response = await analysis.stub.Explain(pb.ExplainRequest(instance="db0:3306"))
     (explanation,) = response.explanations
     assert [rule.kind for rule in explanation.rules if rule.decides] == [pb.FINDING_KIND_DEAD_PRIMARY]
     (suppression,) = explanation.suppressions
@@ -220,7 +220,7 @@ async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
         ),
         pytest.param(
             "Explain",
-            pb.ExplainRequest(instance=topology_pb2.Endpoint(host="nope")),
+            pb.ExplainRequest(instance="nope"),
             grpc.StatusCode.NOT_FOUND,
             "INSTANCE_UNKNOWN",
             id="unknown-instance",
@@ -252,7 +252,7 @@ async def test_pages_of_findings(analysis: Analysis, discovery: FakeDiscovery) -
     token = ""
     while True:
         response = await analysis.stub.ListFindings(pb.ListFindingsRequest(page_size=2, page_token=token))
-        hosts += [finding.instance.host for finding in response.findings]
+        hosts += [key_from_proto(finding.instance).host for finding in response.findings]
         token = response.next_page_token
         if not token:
             break

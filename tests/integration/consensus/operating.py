@@ -80,7 +80,7 @@ class Writer:
         request = state_pb2.PublishPrimaryRequest(
             request_id=request_id, fencing_token=token, cluster_id=request_id, alias=request_id, server_uuid="u"
         )
-        request.endpoint.host, request.endpoint.port = "db", 3306
+        request.endpoint = "db:3306"
         return request
 
     async def count(self, number: int) -> None:

@@ -15,11 +15,11 @@ from google.protobuf.message import Message
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, lease_pb2, primary_pb2, raft_pb2, registry_pb2, state_pb2
 from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.consensus.core.state.journal import MAX_CLOSED
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.topology.convert import key_from_proto
 from tests.support.consensus_group import (
     LEASE,
     Group,
@@ -79,7 +79,7 @@ def publication(
         fencing_token=token,
         cluster_id=cluster_id,
         alias=alias or cluster_id,
-        endpoint=topology_pb2.Endpoint(host=host, port=3306),
+        endpoint=f"{host}:3306",
         server_uuid=new_id(),
         recovery_id=recovery_id,
     )
@@ -421,11 +421,11 @@ async def test_epoch_grows_with_each_recovery(group: Group) -> None:
         request = publication(token, cluster_id, "db2", recovery_id=new_id())
         made = (await leader.state.PublishPrimary(request, timeout=5)).primary
         repeated = (await leader.state.PublishPrimary(request, timeout=5)).primary
-        assert (found.epoch, found.endpoint.host) == (1, "db1")
+        assert (found.epoch, key_from_proto(found.endpoint).host) == (1, "db1")
         assert again == found
-        assert (made.epoch, made.endpoint.host, made.former[0].endpoint.host) == (2, "db2", "db1")
+        assert (made.epoch, made.endpoint, made.former[0].endpoint) == (2, "db2:3306", "db1:3306")
         assert repeated == made
-        request.endpoint.host = "db3"
+        request.endpoint = "db3:3306"
         reused = await refusal(leader.state.PublishPrimary(request, timeout=5))
         assert reused.reason == "REQUEST_ID_REUSED"
 
@@ -600,7 +600,7 @@ GOOD_ID = "6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11"
         ),
         pytest.param(
             call("state", "PublishPrimary"),
-            state_pb2.PublishPrimaryRequest(endpoint=topology_pb2.Endpoint(host="db1")),
+            state_pb2.PublishPrimaryRequest(endpoint="db1"),
             "request_id",
             id="request-id",
         ),

@@ -15,7 +15,6 @@ import pytest
 from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
-from primacy.topology.v1.topology_pb2 import Endpoint
 
 from services.ctl.nodes import NodeAddress, Service
 from tests.integration.consensus.test_consensus_tls import equip
@@ -45,8 +44,10 @@ def switch(value: str) -> pb.SetSettingRequest:
 
 def downtime(reason: str) -> pb.BeginDowntimeRequest:
     """Return a request of Bob about one server."""
-    target = pb.Target(instance=Endpoint(host="db1", port=3306))
-    return pb.BeginDowntimeRequest(request_id=str(uuid.uuid4()), target=target, owner="bob", reason=reason, force=True)
+    instance = "db1:3306"
+    return pb.BeginDowntimeRequest(
+        request_id=str(uuid.uuid4()), instance=instance, owner="bob", reason=reason, force=True
+    )
 
 
 async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ def publication(token: int, cluster_id: str) -> state_pb2.PublishPrimaryRequest:
     request = state_pb2.PublishPrimaryRequest(
         request_id=new_id(), fencing_token=token, cluster_id=cluster_id, alias=f"shop-{cluster_id}"
     )
-    request.endpoint.host, request.endpoint.port = "db1", 3306
+    request.endpoint = "db1:3306"
     return request
 
 

@@ -17,6 +17,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.topology.convert import key_from_proto
 from tests.support.consensus_group import MemberProcess, acquire, consensus_group, new_id, read
 from tests.support.eventually import eventually
 
@@ -44,8 +45,8 @@ def registry(member: MemberProcess) -> RegistryServiceAsyncStub:
     return member.registry
 
 
-def at(host: str) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=host, port=3306)
+def at(host: str) -> str:
+    return f"{host}:3306"
 
 
 def seconds(number: float) -> duration_pb2.Duration:
@@ -65,51 +66,51 @@ async def refusal(call: Awaitable[Any]) -> RemoteError:
 
 
 async def test_downtime_is_listed_until_it_is_ended(registry: RegistryServiceAsyncStub) -> None:
-    target = pb.Target(instance=at("db1"))
-    begun = (await registry.BeginDowntime(pb.BeginDowntimeRequest(target=target, **origin()))).downtime
+    instance = at("db1")
+    begun = (await registry.BeginDowntime(pb.BeginDowntimeRequest(instance=instance, **origin()))).downtime
     assert begun.end_time.ToMilliseconds() - begun.begin_time.ToMilliseconds() == 600_000
     assert (begun.written.owner, begun.written.reason) == (OWNER, WHY)
 
-    listed = await registry.ListDowntimes(pb.ListDowntimesRequest(target=target))
+    listed = await registry.ListDowntimes(pb.ListDowntimesRequest(instance=instance))
     assert list(listed.downtimes) == [begun]
     assert listed.index >= begun.written.log_index
-    assert (await registry.EndDowntime(pb.EndDowntimeRequest(target=target, **origin()))).downtime == begun
-    assert not (await registry.ListDowntimes(pb.ListDowntimesRequest(target=target))).downtimes
-    again = await refusal(registry.EndDowntime(pb.EndDowntimeRequest(target=target, **origin())))
+    assert (await registry.EndDowntime(pb.EndDowntimeRequest(instance=instance, **origin()))).downtime == begun
+    assert not (await registry.ListDowntimes(pb.ListDowntimesRequest(instance=instance))).downtimes
+    again = await refusal(registry.EndDowntime(pb.EndDowntimeRequest(instance=instance, **origin())))
     assert (again.code, again.reason) == (grpc.StatusCode.NOT_FOUND, "ITEM_UNKNOWN")
 
 
 async def test_downtime_ends_by_itself_though_nobody_writes(
     registry: RegistryServiceAsyncStub,
 ) -> None:
-    target = pb.Target(cluster_id=new_id())
-    await registry.BeginDowntime(pb.BeginDowntimeRequest(target=target, duration=seconds(0.2), **origin()))
+    cluster_id = new_id()
+    await registry.BeginDowntime(pb.BeginDowntimeRequest(cluster_id=cluster_id, duration=seconds(0.2), **origin()))
 
     async def gone() -> bool:
-        return not (await registry.ListDowntimes(pb.ListDowntimesRequest(target=target))).downtimes
+        return not (await registry.ListDowntimes(pb.ListDowntimesRequest(cluster_id=cluster_id))).downtimes
 
     await eventually(gone, within=5)
 
 
 async def test_repeated_request_takes_effect_once(registry: RegistryServiceAsyncStub) -> None:
-    request = pb.BeginMaintenanceRequest(target=pb.Target(instance=at("db2")), **origin())
+    request = pb.BeginMaintenanceRequest(instance=at("db2"), **origin())
     first = await registry.BeginMaintenance(request)
     assert await registry.BeginMaintenance(request) == first
-    await registry.EndMaintenance(pb.EndMaintenanceRequest(target=request.target, **origin()))
+    await registry.EndMaintenance(pb.EndMaintenanceRequest(instance=request.instance, **origin()))
     assert await registry.BeginMaintenance(request) == first, "P1: the first answer, without effect"
-    assert not (await registry.ListMaintenances(pb.ListMaintenancesRequest(target=request.target))).maintenances
-    request.target.instance.host = "db3"
+    assert not (await registry.ListMaintenances(pb.ListMaintenancesRequest(instance=request.instance))).maintenances
+    request.instance = "db3"
     reused = await refusal(registry.BeginMaintenance(request))
     assert (reused.code, reused.reason) == (grpc.StatusCode.ALREADY_EXISTS, "REQUEST_ID_REUSED")
 
 
 async def test_maintenance_has_one_holder_at_a_time(registry: RegistryServiceAsyncStub) -> None:
-    target = pb.Target(instance=at("db4"))
-    held = (await registry.BeginMaintenance(pb.BeginMaintenanceRequest(target=target, **origin()))).maintenance
-    second = await refusal(registry.BeginMaintenance(pb.BeginMaintenanceRequest(target=target, **origin())))
+    instance = at("db4")
+    held = (await registry.BeginMaintenance(pb.BeginMaintenanceRequest(instance=instance, **origin()))).maintenance
+    second = await refusal(registry.BeginMaintenance(pb.BeginMaintenanceRequest(instance=instance, **origin())))
     assert (second.reason, second.metadata["owner"]) == ("MAINTENANCE_HELD", OWNER)
     longer = pb.BeginMaintenanceRequest(
-        target=target, maintenance_id=held.maintenance_id, duration=seconds(3600), **origin()
+        instance=instance, maintenance_id=held.maintenance_id, duration=seconds(3600), **origin()
     )
     prolonged = (await registry.BeginMaintenance(longer)).maintenance
     assert prolonged.maintenance_id == held.maintenance_id
@@ -124,7 +125,7 @@ async def test_rules_tags_pools_names_and_settings_are_kept(
     )
     tag = await registry.SetTag(pb.SetTagRequest(instance=at("r1"), name="rack", value="a7", **origin()))
     pool = await registry.SetPool(pb.SetPoolRequest(name="readers", instances=[at("r2"), at("r1")], **origin()))
-    assert [endpoint.host for endpoint in pool.pool.instances] == ["r1", "r2"]
+    assert [key_from_proto(endpoint).host for endpoint in pool.pool.instances] == ["r1", "r2"]
     cluster_id = new_id()
     name = await registry.SetClusterName(pb.SetClusterNameRequest(cluster_id=cluster_id, alias="shop", **origin()))
     setting = await registry.SetSetting(pb.SetSettingRequest(name="brake.period", value="1h", **origin()))
@@ -188,11 +189,11 @@ Malformed = Callable[["RegistryServiceAsyncStub"], Awaitable[Message]]
             "name",
             id="bad-name",
         ),
-        pytest.param(lambda stub: stub.BeginDowntime(pb.BeginDowntimeRequest(**origin())), "target", id="no-target"),
+        pytest.param(lambda stub: stub.BeginDowntime(pb.BeginDowntimeRequest(**origin())), "instance", id="no-scope"),
         pytest.param(
             lambda stub: stub.BeginDowntime(
                 pb.BeginDowntimeRequest(
-                    target=pb.Target(instance=at("a")),
+                    instance=at("a"),
                     duration=seconds(9),
                     end_time=timestamp_pb2.Timestamp(seconds=2**33),
                     **origin(),
@@ -300,11 +301,11 @@ async def test_automatic_recovery_is_gated_again_where_it_is_registered(
             return parse_error(error).reason
         return "REGISTERED"
 
-    target = pb.Target(instance=at("gate"))
-    await registry.BeginDowntime(pb.BeginDowntimeRequest(target=target, **origin()))
+    instance = at("gate")
+    await registry.BeginDowntime(pb.BeginDowntimeRequest(instance=instance, **origin()))
     assert await register() == "DOWNTIMED"
     assert await register(automatic=False) == "REGISTERED"
-    await registry.EndDowntime(pb.EndDowntimeRequest(target=target, **origin()))
+    await registry.EndDowntime(pb.EndDowntimeRequest(instance=instance, **origin()))
     await registry.SetSetting(pb.SetSettingRequest(name="recoveries", value="off", **origin()))
     assert await register() == "RECOVERIES_DISABLED"
     await registry.DeleteSetting(pb.DeleteSettingRequest(name="recoveries", **origin()))

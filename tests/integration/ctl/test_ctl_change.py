@@ -17,7 +17,7 @@ from services.ctl.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
 from tests.support.suite import free_base_port
 
-A, B = shared.Endpoint(host="a", port=3306), shared.Endpoint(host="b", port=3306)
+A, B = "a:3306", "b:3306"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
 STEP = recovery_pb2.Step(
     number=1,
@@ -32,16 +32,16 @@ STEP = recovery_pb2.Step(
 
 def change(state: int = 0, **fields: Any) -> recovery_pb2.TopologyChange:
     kind = change_pb2.CHANGE_KIND_RELOCATE
-    common = {"kind": kind, "instance": A, "target": B, "steps": [STEP], "state": state}
+    common = {"kind": kind, "instance": A, "source": B, "steps": [STEP], "state": state}
     return recovery_pb2.TopologyChange(**{**common, **fields})
 
 
 COMMANDS: list[tuple[list[str], str, dict[str, Any]]] = [
-    (["relocate", "a", "--below", "b"], "Relocate", {"below": B, "timeout": "10s"}),
-    (["relocate-replicas", "a", "--below", "b", "--only", "x"], "RelocateReplicas", {"below": B, "pattern": "x"}),
+    (["relocate", "a", "--below", "b"], "Relocate", {"source": B, "timeout": "10s"}),
+    (["relocate-replicas", "a", "--below", "b", "--only", "x"], "RelocateReplicas", {"source": B, "pattern": "x"}),
     (["repoint", "a"], "Repoint", {"source": None}),
     (["move-up", "a", "--channel", "x"], "MoveUp", {"channel": "x"}),
-    (["move-below", "a", "--sibling", "b"], "MoveBelow", {"sibling": B}),
+    (["move-below", "a", "--sibling", "b"], "MoveBelow", {"source": B}),
     (["take-siblings", "a"], "TakeSiblings", {"pattern": ""}),
     (["make-co-primary", "a"], "MakeCoPrimary", {}),
     (["detach", "a"], "Detach", {}),
@@ -85,9 +85,9 @@ async def test_every_command_asks_for_what_it_says(capsys: pytest.CaptureFixture
             code = await asyncio.to_thread(run, [*arguments, *options])
             assert code == 0, (arguments, capsys.readouterr().err)
             asked, request = node.asked[-1]
-            assert (asked, request.instance.host, request.validate_only) == (method, "a", True)
+            assert (asked, request.instance, request.validate_only) == (method, A, True)
             assert (request.reason, request.request_id) == ("a test", REQUEST)
-            assert "@" in request.requested_by
+            assert "@" in request.owner
             assert {name: field(request, name) for name in fields} == fields
     assert {method for _, method, _ in COMMANDS} == set(methods)
     assert "relocate a:3306 below b:3306: planned" in capsys.readouterr().out

@@ -27,8 +27,8 @@ from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.suite import free_base_port
 
-P = topology_pb2.Endpoint(host="p", port=3306)
-R = topology_pb2.Endpoint(host="r", port=3306)
+P = "p:3306"
+R = "r:3306"
 NO_PROBLEM = analysis_pb2.Finding(kind=analysis_pb2.FINDING_KIND_NO_PROBLEM)
 WRONG = analysis_pb2.ListFindingsResponse(findings=[analysis_pb2.Finding(instance=P)], staleness=Duration())
 OLD = analysis_pb2.ListFindingsResponse(staleness=Duration(seconds=60))
@@ -88,7 +88,7 @@ async def ask(fake: FakeNode, *arguments: str) -> Done:
 
 def recovery(state: recovery_pb2.Recovery.State.ValueType) -> recovery_pb2.Recovery:
     """Return a recovery in a state."""
-    return recovery_pb2.Recovery(recovery_id=RECOVERY_ID, failed=P, successor=R, state=state)
+    return recovery_pb2.Recovery(recovery_id=RECOVERY_ID, instance=P, successor=R, state=state)
 
 
 async def test_topology_draws_the_tree_speaks_json_and_configures_haproxy() -> None:
@@ -111,13 +111,13 @@ async def test_topology_draws_the_tree_speaks_json_and_configures_haproxy() -> N
     assert "└─ r:3306 [?,unchecked,?,?,?]" in text.out
     assert "\x1b" not in text.out
     assert node.asked[0][1].cluster == "orders"
-    assert json.loads(value.out)["instances"][0]["endpoint"] == {"host": "p", "port": 3306}
+    assert json.loads(value.out)["instances"][0]["endpoint"] == "p:3306"
     assert len(value.out.splitlines()) == 1
 
 
 async def test_preflight_tells_by_its_code_whether_a_failover_would_break() -> None:
     def answer(severity: analysis_pb2.AdviceSeverity.ValueType) -> analysis_pb2.PreflightResponse:
-        advice = analysis_pb2.Advice(severity=severity, endpoint=P, check="log_bin", problem="log_bin = OFF")
+        advice = analysis_pb2.Advice(severity=severity, instance=P, check="log_bin", problem="log_bin = OFF")
         return analysis_pb2.PreflightResponse(advice=[advice], read=[P, R], check_count=40)
 
     async with one_node(Preflight=answer(analysis_pb2.ADVICE_SEVERITY_CRITICAL)) as node:
@@ -150,15 +150,15 @@ async def test_hosts_are_listed_asked_for_and_cleared() -> None:
 
 async def test_topology_of_a_file_is_drawn_as_a_picture(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
-    file.write_text('{"instances": [{"endpoint": {"host": "p"}}], "policy": {"prevent_cross_region": true}}')
+    file.write_text('{"instances": [{"endpoint": "p"}], "policy": {"prevent_cross_region": true}}')
     done = await primacy("topology", "--snapshot", str(file), "--output", "mermaid")
-    file.write_text('{"instances": [{"endpoint": {"host": ""}}]}')
+    file.write_text('{"instances": [{"endpoint": ""}]}')
     refused = await primacy("topology", "--snapshot", str(file))
 
     assert done.code == 0
     assert 'i0["p:3306<br/>' in done.out
     assert (refused.code, refused.out) == (2, "")
-    assert "line 1: instances[0].endpoint.host: is required" in refused.err
+    assert "line 1: instances[0].endpoint: '' is not host:port" in refused.err
 
 
 async def test_watched_topology_is_shown_at_each_change_and_not_when_nothing_changes() -> None:
@@ -226,7 +226,7 @@ async def test_findings_come_from_all_pages_and_exit_with_5() -> None:
         done = await ask(node, "findings", "-o", "json")
 
     assert done.code == 5
-    assert [finding["instance"]["host"] for finding in json.loads(done.out)["findings"]] == ["p", "r"]
+    assert [finding["instance"] for finding in json.loads(done.out)["findings"]] == [P, R]
 
 
 async def test_nothing_wrong_exits_with_0() -> None:
@@ -237,13 +237,13 @@ async def test_nothing_wrong_exits_with_0() -> None:
 
 
 @pytest.mark.parametrize(("chosen", "code"), [(R, 0), (None, 1)])
-async def test_plan_without_a_successor_exits_with_1(chosen: topology_pb2.Endpoint | None, code: int) -> None:
-    plan = recovery_pb2.Plan(failed=P, chosen=chosen)
+async def test_plan_without_a_successor_exits_with_1(chosen: str, code: int) -> None:
+    plan = recovery_pb2.Plan(instance=P, chosen=chosen)
     async with one_node(Plan=recovery_pb2.PlanResponse(plan=plan)) as node:
         done = await ask(node, "plan", "p")
 
     assert done.code == code
-    assert node.asked[-1][1].failed == P
+    assert node.asked[-1][1].instance == P
 
 
 async def test_recover_follows_not_leader_to_the_leader() -> None:
@@ -257,7 +257,7 @@ async def test_recover_follows_not_leader_to_the_leader() -> None:
     assert RECOVERY_ID in done.out
     ((_, request),) = [call for call in leader.asked if call[0] == "StartRecovery"]
     assert request.request_id == RECOVERY_ID
-    assert "@" in request.requested_by
+    assert "@" in request.owner
 
 
 async def test_recover_waits_for_an_election_only_until_its_deadline() -> None:
@@ -293,9 +293,9 @@ async def test_recover_waits_for_the_end_and_tells_it(state: recovery_pb2.Recove
 
 
 async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan() -> None:
-    plan = recovery_pb2.Plan(failed=P, chosen=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
+    plan = recovery_pb2.Plan(instance=P, chosen=R, kind=recovery_pb2.RECOVERY_KIND_SWITCHOVER)
     switchover = recovery_pb2.StartSwitchoverResponse(plan=plan)
-    refused = recovery_pb2.Plan(failed=P, refusal=recovery_pb2.PLAN_REFUSAL_NO_REPLICAS)
+    refused = recovery_pb2.Plan(instance=P, refusal=recovery_pb2.PLAN_REFUSAL_NO_REPLICAS)
     async with one_node(
         StartSwitchover=switchover, StartFailover=recovery_pb2.StartFailoverResponse(plan=refused)
     ) as node:
@@ -310,7 +310,7 @@ async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan()
     assert first.HasField("start_replication")
     assert not first.start_replication
     assert second.catch_up_timeout.seconds == 3
-    assert not second.HasField("target")
+    assert not second.target
 
 
 @pytest.mark.parametrize(
@@ -372,7 +372,7 @@ async def test_first_characters_of_an_id_are_enough() -> None:
 
 async def test_watch_of_primaries_passes_over_an_older_epoch() -> None:
     def entry(host: str, epoch: int) -> primary_pb2.WatchPrimariesResponse:
-        endpoint = topology_pb2.Endpoint(host=host, port=3306)
+        endpoint = f"{host}:3306"
         return primary_pb2.WatchPrimariesResponse(
             changed=[primary_pb2.Primary(cluster_id="id", endpoint=endpoint, epoch=epoch)]
         )
@@ -380,7 +380,7 @@ async def test_watch_of_primaries_passes_over_an_older_epoch() -> None:
     async with one_node(WatchPrimaries=[entry("a", 2), entry("stale", 1), entry("b", 3)]) as node:
         done = await ask(node, "primaries", "--watch", "-o", "json")
 
-    assert [json.loads(line)["endpoint"]["host"] for line in done.out.splitlines()] == ["a", "b"]
+    assert [json.loads(line)["endpoint"] for line in done.out.splitlines()] == ["a:3306", "b:3306"]
 
 
 @pytest.mark.parametrize(
@@ -433,7 +433,7 @@ async def test_full_status_lists_each_member_once_by_the_name_that_the_group_use
 @pytest.mark.parametrize("name", ["Failover", "Switchover"])
 async def test_promotion_is_requested_for_the_epoch_and_the_target_that_were_shown(name: str) -> None:
     failed = recovery(recovery_pb2.Recovery.STATE_FAILED)
-    answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"failed": P, "chosen": R}, recovery=failed)
+    answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"instance": P, "chosen": R}, recovery=failed)
     ending = [recovery_pb2.WatchRecoveryResponse(recovery=failed)]
     async with one_node(**{f"Start{name}": answer}, WatchRecovery=ending) as node:
         done = await ask(node, name.lower(), "shop", "--wait")

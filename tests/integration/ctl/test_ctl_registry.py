@@ -145,7 +145,7 @@ async def test_what_is_told_is_listed_until_it_is_taken_back(
 async def test_cluster_is_named_by_its_alias(ask: Ask) -> None:
     await ask(f"name set {CLUSTER} orders")
     told = await as_json(ask, "downtime begin orders --reason moving")
-    assert told["target"] == {"cluster_id": CLUSTER}
+    assert told["cluster_id"] == CLUSTER
     await ask("downtime end orders")
     assert "ALIAS" not in await ask(f"name set {new_id()} orders", code=1)
     await ask("name delete orders")

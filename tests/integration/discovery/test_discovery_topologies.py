@@ -8,7 +8,6 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.topology.convert import instance_from_proto, key_from_proto
 from services.shared.topology.key import InstanceKey
@@ -28,9 +27,9 @@ SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 
 
-def endpoint(text: str) -> topology_pb2.Endpoint:
+def endpoint(text: str) -> str:
     key = InstanceKey.parse(text)
-    return topology_pb2.Endpoint(host=key.host, port=key.port)
+    return str(key)
 
 
 async def health(discovery: Discovery) -> int:
@@ -102,10 +101,10 @@ async def test_lists_are_paged_and_requests_checked(lab: Lab, start_discovery: S
     fleet = await lab.deploy("p -> r1; q")
     discovery = await start_discovery(fleet)
     stub = discovery.stub
-    response = await stub.Discover(pb.DiscoverRequest(endpoint=endpoint(fleet["r1"].endpoint)))
+    response = await stub.Discover(pb.DiscoverRequest(instance=endpoint(fleet["r1"].endpoint)))
     assert instance_from_proto(response.instance).key == InstanceKey.parse(fleet["r1"].endpoint)
     assert {str(key_from_proto(found)) for found in response.found} == {fleet["p"].endpoint, fleet["r1"].endpoint}
-    await stub.Discover(pb.DiscoverRequest(endpoint=endpoint(fleet["q"].endpoint)))
+    await stub.Discover(pb.DiscoverRequest(instance=endpoint(fleet["q"].endpoint)))
 
     first = await stub.ListInstances(pb.ListInstancesRequest(page_size=2))
     second = await stub.ListInstances(pb.ListInstancesRequest(page_size=2, page_token=first.next_page_token))
@@ -114,19 +113,19 @@ async def test_lists_are_paged_and_requests_checked(lab: Lab, start_discovery: S
     assert {cluster.alias for cluster in clusters} == {fleet["p"].endpoint, fleet["q"].endpoint}
     of_q = await stub.GetTopology(pb.GetTopologyRequest(cluster=fleet["q"].endpoint))
     assert len(of_q.snapshot.instances) == len(of_q.snapshot.clusters) == 1
-    got = await stub.GetInstance(pb.GetInstanceRequest(endpoint=endpoint(fleet["q"].endpoint)))
+    got = await stub.GetInstance(pb.GetInstanceRequest(instance=endpoint(fleet["q"].endpoint)))
     assert got.instance.depth == 0
 
-    nobody = topology_pb2.Endpoint(host="127.0.0.1", port=1)
+    nobody = "127.0.0.1:1"
     malformed = (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_FIELD")
     unknown = (grpc.StatusCode.NOT_FOUND, "INSTANCE_UNKNOWN")
     no_cluster = (grpc.StatusCode.NOT_FOUND, "CLUSTER_UNKNOWN")
     unreachable = (grpc.StatusCode.UNAVAILABLE, "INSTANCE_UNREACHABLE")
     calls: list[tuple[Any, Any, tuple[grpc.StatusCode, str]]] = [
-        (stub.GetInstance, pb.GetInstanceRequest(endpoint=nobody), unknown),
-        (stub.Refresh, pb.RefreshRequest(endpoint=nobody), unknown),
-        (stub.Forget, pb.ForgetRequest(endpoint=nobody), unknown),
-        (stub.Discover, pb.DiscoverRequest(endpoint=nobody), unreachable),
+        (stub.GetInstance, pb.GetInstanceRequest(instance=nobody), unknown),
+        (stub.Refresh, pb.RefreshRequest(instance=nobody), unknown),
+        (stub.Forget, pb.ForgetRequest(instance=nobody), unknown),
+        (stub.Discover, pb.DiscoverRequest(instance=nobody), unreachable),
         (stub.Discover, pb.DiscoverRequest(), malformed),
         (stub.ListInstances, pb.ListInstancesRequest(page_size=1001), malformed),
         (stub.ListInstances, pb.ListInstancesRequest(page_token="x"), malformed),
@@ -146,7 +145,7 @@ async def test_wrong_password_is_said_and_never_shown(lab: Lab, start_discovery:
     discovery = await start_discovery(
         fleet, seeds=[fleet["p"].endpoint], MYSQL_PASSWORD_FILE=str(tmp_path / "wrong")
     )  # fmt: skip
-    error = await refused(discovery.stub.Discover(pb.DiscoverRequest(endpoint=endpoint(fleet["p"].endpoint))))
+    error = await refused(discovery.stub.Discover(pb.DiscoverRequest(instance=endpoint(fleet["p"].endpoint))))
     assert (error.code, error.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "ACCESS_DENIED")
     assert error.metadata["error_number"] == "1045"
     (seed,) = (await discovery.topology()).instances.values()
@@ -205,13 +204,13 @@ async def test_forgotten_instance_stays_away_and_comes_back_when_asked_for(
     discovery = await start_discovery(fleet, seeds=[fleet["p"].endpoint], POLL="300ms")
     await tree_known(discovery, fleet)
     async with Watch(discovery) as watch:
-        await discovery.stub.Forget(pb.ForgetRequest(endpoint=endpoint(fleet["r1"].endpoint)))
+        await discovery.stub.Forget(pb.ForgetRequest(instance=endpoint(fleet["r1"].endpoint)))
         gone = asyncio.get_running_loop().time()
         await eventually(lambda: InstanceKey.parse(fleet["r1"].endpoint) not in watch.instances, within=2)
         await eventually(lambda: InstanceKey.parse(fleet["r1"].endpoint) in watch.instances, within=10)
         assert asyncio.get_running_loop().time() - gone > 0.9
-        await discovery.stub.Forget(pb.ForgetRequest(endpoint=endpoint(fleet["r1"].endpoint)))
-        await discovery.stub.Discover(pb.DiscoverRequest(endpoint=endpoint(fleet["r1"].endpoint)))
+        await discovery.stub.Forget(pb.ForgetRequest(instance=endpoint(fleet["r1"].endpoint)))
+        await discovery.stub.Discover(pb.DiscoverRequest(instance=endpoint(fleet["r1"].endpoint)))
         await eventually(lambda: InstanceKey.parse(fleet["r1"].endpoint) in watch.instances, within=0.5)
 
 

@@ -13,6 +13,7 @@ from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
 from services.ctl.views.plan import would_break
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Discovery
@@ -125,7 +126,7 @@ async def preflight(discovery: Discovery) -> pb.PreflightResponse:
 
 
 def checks(fleet: Fleet, name: str, found: Iterable[pb.Advice]) -> set[str]:
-    return {each.check for each in found if each.endpoint.port == fleet[name].port}
+    return {each.check for each in found if key_from_proto(each.instance).port == fleet[name].port}
 
 
 @pytest.mark.parametrize(
@@ -153,7 +154,7 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
     async def clean() -> bool:
         found = await preflight(discovery)
         advice = (each for each in found.advice if each.check not in beyond_statements)
-        wrong = [f"{each.endpoint.port} {each.check}: {each.problem}" for each in advice]
+        wrong = [f"{key_from_proto(each.instance).port} {each.check}: {each.problem}" for each in advice]
         assert wrong == []
         assert not would_break(found)
         assert len(found.read) == 3
@@ -175,5 +176,5 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
     assert would_break(found)
     by_port = {instance.port: instance for instance in fleet}
     for each in found.advice:
-        await by_port[each.endpoint.port].execute(*each.statements)
+        await by_port[key_from_proto(each.instance).port].execute(*each.statements)
     await eventually(clean, within=20)

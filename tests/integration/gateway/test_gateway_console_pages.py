@@ -15,6 +15,7 @@ from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
 from services.shared.runtime.roles import Grant, Role, Roles, Token
+from services.shared.topology.convert import key_from_proto
 from tests.support.browser import chromium
 from tests.support.certificates import Authority
 from tests.support.lab.ports import ports_in_a_row
@@ -164,7 +165,7 @@ async def test_replica_is_dragged_and_moved_after_its_plan_was_confirmed(page: P
     def relocate(request: topology_pb2.RelocateRequest) -> topology_pb2.RelocateResponse:
         asked.append(request)
         change = recovery_pb2.TopologyChange(kind=change_pb2.CHANGE_KIND_RELOCATE)
-        if request.below.host == "shop-4":
+        if request.source == "shop-4:3306":
             change.refusal = change_pb2.CHANGE_REFUSAL_CANNOT_REPLICATE_FROM
             change.refusal_reason = "shop-4:3306 has no binary log"
         else:
@@ -193,7 +194,11 @@ async def test_replica_is_dragged_and_moved_after_its_plan_was_confirmed(page: P
         await page.keyboard.press("Enter")
         await expect(page.locator("dialog .result")).to_have_text("Done.")
         await expect(page.locator("dialog .steps li.good")).to_be_visible()
-        assert (asked[-1].reason, asked[-1].validate_only, asked[-1].below.host) == ("less traffic", False, "shop-2")
+        assert (asked[-1].reason, asked[-1].validate_only, key_from_proto(asked[-1].source).host) == (
+            "less traffic",
+            False,
+            "shop-2",
+        )
         assert await page.locator("dialog a").get_attribute("href") == f"#/recovery/{asked[-1].request_id}"
 
 
@@ -281,7 +286,7 @@ def _succeeding(method: Method) -> Callable[[Any], Any]:
         if "change" in response.DESCRIPTOR.fields_by_name:
             response.change.state = 0 if request.validate_only else recovery_pb2.TopologyChange.STATE_SUCCEEDED
         if "plan" in response.DESCRIPTOR.fields_by_name:
-            response.plan.chosen.host = "shop-2"
+            response.plan.chosen = "shop-2:3306"
         return response
 
     return answer

@@ -9,7 +9,6 @@ import pymysql
 import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import recovery_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import Service
 from services.shared.runtime.forwarding import NEVER
@@ -21,8 +20,8 @@ from tests.support.lab.replication import has_unapplied
 from tests.support.suite import Suite, SuiteNode
 
 
-def endpoint(instance: LabInstance) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=instance.host, port=instance.port)
+def endpoint(instance: LabInstance) -> str:
+    return instance.endpoint
 
 
 async def is_writable(instance: LabInstance) -> bool:
@@ -82,8 +81,8 @@ async def test_former_primary_that_comes_back_is_fenced_and_followers_name_the_l
             await ready(suite, fleet)
 
             async def planned() -> bool:  # Recovery hears of the fleet a moment after discovery has read it.
-                plan = await suite.node(1).recovery.Plan(pb.PlanRequest(failed=endpoint(fleet["p"])), timeout=10)
-                return plan.plan.HasField("chosen")
+                plan = await suite.node(1).recovery.Plan(pb.PlanRequest(instance=endpoint(fleet["p"])), timeout=10)
+                return bool(plan.plan.chosen)
 
             await eventually(planned, within=20, retry_on=grpc.aio.AioRpcError, message=suite.logs)
             await eventually(lambda: a_follower_names_the_leader(suite, fleet["p"]), within=20, message=suite.logs)
@@ -112,7 +111,7 @@ async def a_follower_names_the_leader(suite: Suite, failed: LabInstance) -> bool
     leader = await suite.leader()
     follower = next(node for node in suite.nodes if node is not leader)
     try:
-        request = pb.StartRecoveryRequest(failed=endpoint(failed))
+        request = pb.StartRecoveryRequest(instance=endpoint(failed))
         await follower.recovery.StartRecovery(request, timeout=10, metadata=(NEVER,))
     except grpc.aio.AioRpcError as error:
         refused = parse_error(error)
@@ -210,7 +209,7 @@ async def test_observing_suite_changes_nothing_and_says_why(tmp_path: Path) -> N
             fleet["p"].kill()
             await eventually(lambda: blockers_are(node, [pb.BLOCKER_POLICY]), within=20, message=suite.logs)
             with pytest.raises(grpc.aio.AioRpcError) as refusal:
-                await node.recovery.StartRecovery(pb.StartRecoveryRequest(failed=endpoint(fleet["p"])), timeout=10)
+                await node.recovery.StartRecovery(pb.StartRecoveryRequest(instance=endpoint(fleet["p"])), timeout=10)
             assert parse_error(refusal.value).reason == "POLICY"
             assert not await is_writable(fleet["r1"])
             assert not await is_writable(fleet["r2"])

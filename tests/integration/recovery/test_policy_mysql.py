@@ -17,7 +17,6 @@ from primacy.consensus.v1 import audit_pb2, registry_pb2
 from primacy.recovery.v1 import policy_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import topology_pb2 as change_pb
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import Service
 from services.shared.runtime.status import parse_error
@@ -33,8 +32,8 @@ CHANGING: Final = re.compile(
 )
 
 
-def endpoint(instance: LabInstance) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=instance.host, port=instance.port)
+def endpoint(instance: LabInstance) -> str:
+    return instance.endpoint
 
 
 async def watch_statements(instance: LabInstance) -> None:
@@ -112,7 +111,7 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
                 return [each.blocker for each in await blockers(node)] == [pb.BLOCKER_POLICY]
 
             await eventually(held_back, within=30, message=suite.logs)
-            failed = pb.StartRecoveryRequest(failed=endpoint(fleet["p"]), requested_by="bob")
+            failed = pb.StartRecoveryRequest(instance=endpoint(fleet["p"]), owner="bob")
             for mode in (MODES.MODE_ADVISE, MODES.MODE_OBSERVE):
                 await set_mode(node, cluster_id, mode)
                 assert await refused(lambda: recovery.StartRecovery(failed, timeout=10)) == "POLICY"

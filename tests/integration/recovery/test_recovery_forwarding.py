@@ -13,7 +13,6 @@ import pytest
 import pytest_asyncio
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.server import ERROR_DOMAIN, ERRORS, FORWARD_WITHIN_S, SERVICE_NAME, RecoveryServicer, carrying
@@ -25,7 +24,7 @@ from services.shared.runtime.status import parse_error
 from tests.support.certificates import Authority, Certificate
 from tests.support.recovery.node import FINDING, Node, dead_primary, running
 
-FAILED = topology_pb2.Endpoint(host="p")
+FAILED = "p"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000ab"
 
 
@@ -79,7 +78,7 @@ async def follower_of(leader: Served) -> AsyncIterator[Served]:
 
 async def test_follower_has_the_leader_start_a_recovery(leader: Served, follower: Served) -> None:
     leader.node.node_state.change_findings((FINDING,), (), first=False)
-    request = pb.StartRecoveryRequest(request_id=REQUEST, failed=FAILED, requested_by="ada")
+    request = pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED, owner="ada")
     started = (await follower.stub.StartRecovery(request, timeout=10)).recovery
     assert (started.recovery_id, started.started_by) == (REQUEST, "ada")
     assert (await leader.node.closed()).recovery_id == REQUEST
@@ -92,18 +91,18 @@ async def test_nodes_with_certificates_carry_calls_as_well(tmp_path: Path) -> No
     async with served(first) as leader, served(second) as follower:
         follow(follower, leader)
         leader.node.node_state.change_findings((FINDING,), (), first=False)
-        await follower.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, failed=FAILED), timeout=10)
+        await follower.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED), timeout=10)
         assert (await leader.node.closed()).recovery_id == REQUEST
         async with open_channel(leader.endpoint) as channel:
             stranger: Any = recovery_pb2_grpc.RecoveryServiceStub(channel)
             with pytest.raises(grpc.aio.AioRpcError) as refusal:
-                await stranger.StartRecovery(pb.StartRecoveryRequest(failed=FAILED), timeout=5)
+                await stranger.StartRecovery(pb.StartRecoveryRequest(instance=FAILED), timeout=5)
     assert refusal.value.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
 async def test_refusal_of_the_leader_is_told_as_it_is(leader: Served, follower: Served) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refusal:
-        await follower.stub.StartRecovery(pb.StartRecoveryRequest(failed=FAILED))
+        await follower.stub.StartRecovery(pb.StartRecoveryRequest(instance=FAILED))
     assert parse_error(refusal.value).reason == "NO_ACTIONABLE_FINDING"
     forwarded = await follower.stub.ListAttempts(pb.ListAttemptsRequest())
     assert [each.refusal for each in forwarded.attempts] == ["NO_ACTIONABLE_FINDING"]
@@ -112,7 +111,7 @@ async def test_refusal_of_the_leader_is_told_as_it_is(leader: Served, follower: 
 
 async def test_who_follows_the_leader_itself_is_told_where_it_is(leader: Served, follower: Served) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refusal:
-        await follower.stub.StartRecovery(pb.StartRecoveryRequest(failed=FAILED), metadata=(NEVER,))
+        await follower.stub.StartRecovery(pb.StartRecoveryRequest(instance=FAILED), metadata=(NEVER,))
     remote = parse_error(refusal.value)
     assert (remote.reason, remote.metadata["endpoint"]) == ("NOT_LEADER", leader.endpoint)
 
@@ -120,14 +119,14 @@ async def test_who_follows_the_leader_itself_is_told_where_it_is(leader: Served,
 async def test_call_is_carried_on_once_only(leader: Served, follower: Served) -> None:
     leader.node.node_state.leadership = ConsensusLeader("node2", follower.endpoint)
     with pytest.raises(grpc.aio.AioRpcError) as refusal:
-        await follower.stub.StartRecovery(pb.StartRecoveryRequest(failed=FAILED), timeout=10)
+        await follower.stub.StartRecovery(pb.StartRecoveryRequest(instance=FAILED), timeout=10)
     assert parse_error(refusal.value).metadata["endpoint"] == follower.endpoint
 
 
 async def test_leader_that_does_not_answer_is_named(follower: Served) -> None:
     follower.node.node_state.leadership = ConsensusLeader("node9", "127.0.0.1:1")
     with pytest.raises(grpc.aio.AioRpcError) as refusal:
-        await follower.stub.StartRecovery(pb.StartRecoveryRequest(failed=FAILED), timeout=10)
+        await follower.stub.StartRecovery(pb.StartRecoveryRequest(instance=FAILED), timeout=10)
     remote = parse_error(refusal.value)
     assert (remote.code, remote.reason) == (grpc.StatusCode.UNAVAILABLE, "DEPENDENCY_UNAVAILABLE")
     assert "node9" in remote.message
@@ -135,7 +134,7 @@ async def test_leader_that_does_not_answer_is_named(follower: Served) -> None:
 
 async def test_recovery_that_was_just_started_is_found(leader: Served) -> None:
     leader.node.node_state.change_findings((FINDING,), (), first=False)
-    await leader.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, failed=FAILED))
+    await leader.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
     watch = leader.stub.WatchRecovery(pb.WatchRecoveryRequest(recovery_id=REQUEST), timeout=10)
     first = watch.read()
     await leader.node.closed()

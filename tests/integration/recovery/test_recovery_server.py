@@ -14,7 +14,6 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_status import rpc_status
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, RecoveryServicer
@@ -28,7 +27,7 @@ from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, running
 from tests.support.recovery.topologies import CLUSTER, primary, replica
 
-FAILED = topology_pb2.Endpoint(host="p")
+FAILED = "p"
 NO_TIME = timestamp_pb2.Timestamp(seconds=10**14)
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
 
@@ -63,9 +62,7 @@ async def refused(call: Any) -> tuple[grpc.StatusCode, str, dict[str, str]]:
 
 async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
     served.node.node_state.change_findings((FINDING,), (), first=False)
-    started = await served.stub.StartRecovery(
-        pb.StartRecoveryRequest(request_id=REQUEST, failed=FAILED, requested_by="ada")
-    )
+    started = await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED, owner="ada"))
     assert (started.recovery.recovery_id, started.recovery.started_by) == (REQUEST, "ada")
     await served.node.closed()
     served.node.echo()
@@ -74,26 +71,26 @@ async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
     listed = await served.stub.ListRecoveries(pb.ListRecoveriesRequest(cluster="shop"))
     assert [each.recovery_id for each in listed.recoveries] == [REQUEST]
     got = (await served.stub.GetRecovery(pb.GetRecoveryRequest(recovery_id=REQUEST))).recovery
-    assert got.successor.host == "a"
+    assert got.successor == "a:3306"
     assert [step.number for step in got.steps] == list(range(1, len(got.steps) + 1))
     assert [step.kind for step in got.steps][-1] == pb.STEP_KIND_VERIFY
     assert got.loss.state == pb.Loss.STATE_UNKNOWN
 
 
 async def test_plan_of_the_wire_has_what_the_planner_says(served: Served) -> None:
-    plan = (await served.stub.Plan(pb.PlanRequest(failed=FAILED))).plan
-    assert (plan.cluster_id, plan.chosen.host, plan.failed.port) == (CLUSTER, "a", 3306)
+    plan = (await served.stub.Plan(pb.PlanRequest(instance=FAILED))).plan
+    assert (plan.cluster_id, plan.chosen, plan.instance) == (CLUSTER, "a:3306", "p:3306")
     assert [each.verdict for each in plan.candidates] == [pb.CANDIDATE_VERDICT_CHOSEN, pb.CANDIDATE_VERDICT_ELIGIBLE]
     assert {step.state for step in plan.steps} == {pb.Step.STATE_PLANNED}
 
 
 MALFORMED = [
     pytest.param("Plan", pb.PlanRequest(), "failed.host", id="no host"),
-    pytest.param("Plan", pb.PlanRequest(failed=topology_pb2.Endpoint(host="p", port=70000)), "failed.port", id="port"),
-    pytest.param("StartRecovery", pb.StartRecoveryRequest(failed=FAILED, request_id="me"), "request_id", id="request"),
+    pytest.param("Plan", pb.PlanRequest(instance="p:70000"), "instance", id="port"),
     pytest.param(
-        "StartRecovery", pb.StartRecoveryRequest(failed=FAILED, requested_by="a" * 1001), "requested_by", id="long name"
+        "StartRecovery", pb.StartRecoveryRequest(instance=FAILED, request_id="me"), "request_id", id="request"
     ),
+    pytest.param("StartRecovery", pb.StartRecoveryRequest(instance=FAILED, owner="a" * 1001), "owner", id="long name"),
     pytest.param("StartSwitchover", pb.StartSwitchoverRequest(cluster="shop", reason="\0"), "reason", id="control"),
     pytest.param("GetRecovery", pb.GetRecoveryRequest(), "recovery_id", id="no recovery id"),
     pytest.param("GetRecovery", pb.GetRecoveryRequest(recovery_id="x"), "recovery_id", id="recovery id"),
@@ -113,7 +110,7 @@ async def test_malformed_field_is_named(served: Served, method: str, request_mes
 async def test_unknown_things_are_not_found(served: Served) -> None:
     stub = served.stub
     calls = {
-        "INSTANCE_UNKNOWN": stub.Plan(pb.PlanRequest(failed=topology_pb2.Endpoint(host="nobody"))),
+        "INSTANCE_UNKNOWN": stub.Plan(pb.PlanRequest(instance="nobody")),
         "RECOVERY_UNKNOWN": stub.GetRecovery(pb.GetRecoveryRequest(recovery_id=REQUEST)),
         "CLUSTER_UNKNOWN": stub.ListRecoveries(pb.ListRecoveriesRequest(cluster="nobody's")),
     }
@@ -122,7 +119,7 @@ async def test_unknown_things_are_not_found(served: Served) -> None:
 
 
 async def test_start_is_refused_with_the_reason(served: Served) -> None:
-    request = pb.StartRecoveryRequest(failed=FAILED)
+    request = pb.StartRecoveryRequest(instance=FAILED)
     precondition = grpc.StatusCode.FAILED_PRECONDITION
     assert (await refused(served.stub.StartRecovery(request)))[:2] == (precondition, "NO_ACTIONABLE_FINDING")
 
@@ -138,7 +135,7 @@ async def test_no_candidate_is_told_per_replica(served: Served) -> None:
     served.node.node_state.replace_topology(fleet.snapshot())
     served.node.node_state.change_findings((FINDING,), (), first=False)
     with pytest.raises(grpc.aio.AioRpcError) as refusal:
-        await served.stub.StartRecovery(pb.StartRecoveryRequest(failed=FAILED))
+        await served.stub.StartRecovery(pb.StartRecoveryRequest(instance=FAILED))
     status = rpc_status.from_call(refusal.value)  # type: ignore[arg-type]  # AioRpcError has what it needs.
     failure = error_details_pb2.PreconditionFailure()
     assert any(detail.Unpack(failure) for detail in status.details)
@@ -151,7 +148,7 @@ async def test_blockers_are_listed_with_their_reason(served: Served) -> None:
     served.node.node_state.leadership = ConsensusLeader("node2", "n2:14053")
     served.node.find()
     blocked = (await served.stub.ListBlockers(pb.ListBlockersRequest(), metadata=(NEVER,))).blocked
-    assert [(each.instance.host, each.blocker) for each in blocked] == [("p", pb.BLOCKER_NOT_LEADER)]
+    assert [(each.instance, each.blocker) for each in blocked] == [("p:3306", pb.BLOCKER_NOT_LEADER)]
     assert "n2:14053" in blocked[0].reason
     assert blocked[0].HasField("since_time")
 

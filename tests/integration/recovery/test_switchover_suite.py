@@ -8,7 +8,6 @@ import grpc
 import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import recovery_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.runtime.status import parse_error
 from tests.support.eventually import eventually
@@ -20,8 +19,8 @@ from tests.support.suite import Suite, SuiteNode
 async def start(node: SuiteNode, primary: LabInstance, target: LabInstance) -> pb.Recovery:
     """Ask a node for a switchover."""
     cluster = (await node.instances())[primary.endpoint].cluster_id
-    endpoint = topology_pb2.Endpoint(host=target.host, port=target.port)
-    request = pb.StartSwitchoverRequest(cluster=cluster, target=endpoint, requested_by="ada", reason="kernel")
+    endpoint = target.endpoint
+    request = pb.StartSwitchoverRequest(cluster=cluster, target=endpoint, owner="ada", reason="kernel")
     return (await node.recovery.StartSwitchover(request, timeout=30)).recovery
 
 

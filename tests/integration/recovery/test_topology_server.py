@@ -12,7 +12,6 @@ import pytest_asyncio
 from google.protobuf import duration_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import topology_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.server import ERROR_DOMAIN, ERRORS, TOPOLOGY_SERVICE_NAME, topology_servicer
@@ -29,7 +28,7 @@ from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica
 from tests.support.registry_items import maintenance_item, policy_item, written
 
-A, B = topology_pb2.Endpoint(host="a"), topology_pb2.Endpoint(host="b")
+A, B = "a", "b"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
 PRECONDITION = grpc.StatusCode.FAILED_PRECONDITION
 
@@ -64,7 +63,7 @@ async def refused(call: Any) -> tuple[grpc.StatusCode, str, dict[str, str]]:
 
 
 def relocation(**fields: Any) -> pb.RelocateRequest:
-    return pb.RelocateRequest(**{"instance": A, "below": B, "requested_by": "ada", "reason": "a test", **fields})
+    return pb.RelocateRequest(**{"instance": A, "source": B, "owner": "ada", "reason": "a test", **fields})
 
 
 async def test_plan_is_answered_by_every_node_and_is_what_is_carried_out(served: Served) -> None:
@@ -80,7 +79,7 @@ async def test_plan_is_answered_by_every_node_and_is_what_is_carried_out(served:
     done = (await served.stub.Relocate(relocation(request_id=REQUEST))).change
     assert (done.change_id, done.state) == (REQUEST, recovery_pb2.TopologyChange.STATE_SUCCEEDED)
     assert [list(each.statements) for each in done.steps] == [list(each.statements) for each in plan.steps]
-    assert (done.requested_by, done.reason) == ("ada", "a test")
+    assert (done.owner, done.reason) == ("ada", "a test")
     assert node.fleet.servers[key("a")].sources == (key("b"),)
     again = (await served.stub.Relocate(relocation(request_id=REQUEST))).change
     assert again.change_id == REQUEST
@@ -90,9 +89,9 @@ async def test_plan_is_answered_by_every_node_and_is_what_is_carried_out(served:
 
 async def test_what_may_not_be_changed_is_not(served: Served) -> None:
     node = served.node
-    code, reason, facts = await refused(served.stub.Relocate(relocation(below=A)))
+    code, reason, facts = await refused(served.stub.Relocate(relocation(source=A)))
     assert (code, reason, facts["refusal"]) == (PRECONDITION, "CHANGE_REFUSED", "SAME_INSTANCE")
-    plan = (await served.stub.Relocate(relocation(below=A, validate_only=True))).change
+    plan = (await served.stub.Relocate(relocation(source=A, validate_only=True))).change
     assert plan.refusal == change_pb2.CHANGE_REFUSAL_SAME_INSTANCE
 
     now = utc_now()
@@ -137,6 +136,6 @@ async def test_malformed_field_is_named(served: Served, method: str, request_mes
 
 
 async def test_unknown_instance_is_not_found(served: Served) -> None:
-    nobody = topology_pb2.Endpoint(host="nobody")
-    for call in (relocation(instance=nobody), relocation(below=nobody)):
+    nobody = "nobody"
+    for call in (relocation(instance=nobody), relocation(source=nobody)):
         assert (await refused(served.stub.Relocate(call)))[:2] == (grpc.StatusCode.NOT_FOUND, "INSTANCE_UNKNOWN")

@@ -22,7 +22,7 @@ from services.ctl.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.outcome import ended_recovery, name_of, recovery_of, writable
+from tests.support.outcome import ended_recovery, recovery_of, writable
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite, SuiteNode
 
@@ -94,7 +94,7 @@ async def assert_one_story(
     """Check that one failover was carried out once, by whoever went on, and that everybody knows the same of it."""
     recovery = await ended_recovery(suite, primary)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert name_of(recovery.successor) == successor.endpoint
+    assert recovery.successor == successor.endpoint
     promoted = [step for step in recovery.steps if step.kind == pb.STEP_KIND_PROMOTE]
     assert [step.state for step in promoted].count(pb.Step.STATE_DONE) == 1, MessageToJson(recovery)
     assert any(step.state == pb.Step.STATE_UNKNOWN for step in recovery.steps), "the first leader said nothing more"
@@ -168,7 +168,7 @@ async def two_clusters_fail_at_once(suite: Suite, fleet: Fleet) -> None:
     first, second = await asyncio.gather(ended_recovery(suite, a), ended_recovery(suite, c))
     for recovery, successor in ((first, b), (second, d)):
         assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-        assert name_of(recovery.successor) == successor.endpoint
+        assert recovery.successor == successor.endpoint
         await insert(successor, 2)
     assert first.cluster_id != second.cluster_id
     assert await writable((b, d)) == [b, d]

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from primacy.discovery.v1 import discovery_pb2
-from primacy.topology.v1 import topology_pb2
 
+from services.shared.topology.convert import key_from_proto
 from tests.support.eventually import eventually
 from tests.support.hostile_server import hostile_replica, impostor, invented_replicas, reading_replicas
 from tests.support.lab import Lab
@@ -43,8 +43,8 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
                 await suite.set_policy(replica_wait=timedelta(seconds=1))
                 leader = await suite.leader()
                 follower = next(node for node in suite.nodes if node is not leader)
-                endpoint = topology_pb2.Endpoint(host=fleet.primary.host, port=fleet.primary.port)
-                request = discovery_pb2.DiscoverRequest(endpoint=endpoint)
+                endpoint = fleet.primary.endpoint
+                request = discovery_pb2.DiscoverRequest(instance=endpoint)
                 found = await follower.discovery.Discover(request, timeout=30, wait_for_ready=True)
                 assert len(found.found) >= len(fleet)
                 await suite.settled(fleet)
@@ -59,7 +59,7 @@ async def test_topology_that_a_follower_was_told_of_is_recovered_beside_hostile_
                 await assert_failed_over(suite, fleet, fleet.primary)
                 recovery = await recovery_of(leader, fleet.primary)
                 assert recovery is not None
-                compared = {each.instance.port for each in recovery.candidates}
+                compared = {key_from_proto(each.instance).port for each in recovery.candidates}
                 assert compared == {each.port for each in fleet.replicas}.union(reading.ports)
             assert hostile.connections == 0, "it does not read the binary log"
             assert invented.statements == [], "nothing was changed there"

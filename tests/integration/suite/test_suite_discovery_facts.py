@@ -15,7 +15,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import Service
-from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.convert import instance_from_proto, key_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.suite import Suite, SuiteNode
@@ -25,8 +25,8 @@ pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 OK, BLOCKED = topology_pb2.WRITE_PROBE_STATE_OK, topology_pb2.WRITE_PROBE_STATE_BLOCKED
 
 
-def at(instance: LabInstance) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=instance.host, port=instance.port)
+def at(instance: LabInstance) -> str:
+    return instance.endpoint
 
 
 def said() -> dict[str, Any]:
@@ -90,9 +90,7 @@ async def what_is_agreed_on_shows_and_ends(node: SuiteNode, fleet: Fleet, suite:
         registry.SetPromotionRuleRequest(instance=at(r), rule=topology_pb2.PROMOTION_RULE_MUST_NOT, **said())
     )
     short = Duration(seconds=3)
-    await node.registry.BeginDowntime(
-        registry.BeginDowntimeRequest(target=registry.Target(instance=at(r)), duration=short, **said())
-    )
+    await node.registry.BeginDowntime(registry.BeginDowntimeRequest(instance=at(r), duration=short, **said()))
 
     async def shows(*, downtime: bool) -> bool:
         found = await seen(node, r)
@@ -105,7 +103,7 @@ async def what_is_agreed_on_shows_and_ends(node: SuiteNode, fleet: Fleet, suite:
 
 
 async def history(node: SuiteNode, instance: LabInstance) -> list[pb.HistoryEvent]:
-    response = await node.discovery.ListHistory(pb.ListHistoryRequest(endpoint=at(instance)), timeout=5)
+    response = await node.discovery.ListHistory(pb.ListHistoryRequest(instance=at(instance)), timeout=5)
     return list(response.events)
 
 
@@ -136,7 +134,7 @@ async def what_was_survives_the_process(node: SuiteNode, fleet: Fleet, suite: Su
     assert [event.kind for event in await history(node, r)][-len(kept) :] == [event.kind for event in kept]
     answer = await node.discovery.GetTopology(pb.GetTopologyRequest(at_time=before), timeout=5)
     assert answer.reconstructed
-    past = {each.endpoint.port: each for each in answer.snapshot.instances}
-    assert [channel.source.port for channel in past[r.port].channels] == [p.port]
+    past = {key_from_proto(each.endpoint).port: each for each in answer.snapshot.instances}
+    assert [key_from_proto(channel.source).port for channel in past[r.port].channels] == [p.port]
     rows = await fleet["store"].query("SELECT COUNT(*) AS count FROM discovery.discovery_instance")
     assert int(rows[0]["count"]) == 2

@@ -17,7 +17,7 @@ from services.shared.mysql.privileges import Task
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.outcome import is_writable, name_of
+from tests.support.outcome import is_writable
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite
 
@@ -60,9 +60,7 @@ class Cluster:
 
         async def is_in_force() -> bool:
             listed = await node.registry.ListDurabilityStates(registry_pb2.ListDurabilityStatesRequest(), timeout=5)
-            states = [
-                (name_of(state.primary), set(map(name_of, state.acknowledgers))) for state in listed.durability_states
-            ]
+            states = [(state.primary, set(state.acknowledgers)) for state in listed.durability_states]
             status = await semi_sync(primary, "STATUS")
             return (
                 states == [(primary.endpoint, {replica.endpoint for replica in acknowledgers})]

@@ -20,7 +20,7 @@ from tests.integration.suite.test_suite_one_writer import cluster_of, ended, end
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import replicate
-from tests.support.outcome import name_of, source_of, writable
+from tests.support.outcome import source_of, writable
 from tests.support.recovery.writers import writers
 from tests.support.suite import Suite, SuiteNode
 
@@ -30,7 +30,7 @@ FAST_POLL: Final = {"PRIMACY_DISCOVERY_POLL": "1s"}
 
 
 async def probe(node: SuiteNode, server: LabInstance) -> Instance:
-    response = await node.discovery.Refresh(discovery_pb2.RefreshRequest(endpoint=endpoint(server)), timeout=20)
+    response = await node.discovery.Refresh(discovery_pb2.RefreshRequest(instance=endpoint(server)), timeout=20)
     return instance_from_proto(response.instance)
 
 
@@ -39,7 +39,7 @@ async def finding_of(node: SuiteNode, server: LabInstance, kind: int) -> analysi
 
     async def matching() -> list[analysis_pb2.Finding]:
         findings = await node.findings()
-        return [finding for finding in findings if (name_of(finding.instance), finding.kind) == (server.endpoint, kind)]
+        return [finding for finding in findings if (finding.instance, finding.kind) == (server.endpoint, kind)]
 
     return (await eventually(matching, within=30))[0]
 
@@ -119,7 +119,7 @@ async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab
         p.kill()
         failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
         (successor,) = await writable(replicas)
-        assert name_of(failover.successor) == successor.endpoint
+        assert failover.successor == successor.endpoint
         assert successor.endpoint in await suite.node(1).primaries()
         assert [await source_of(replica) for replica in replicas if replica is not successor] == [successor.endpoint]
 

@@ -13,7 +13,6 @@ import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.nodes import Service
 from services.shared.runtime.status import parse_error
@@ -113,9 +112,9 @@ async def test_isolated_leader_does_not_act(lab: Lab, tmp_path: Path) -> None:
         )
         assert recovery is not None
         assert recovery.node != isolated.name
-        endpoint = topology_pb2.Endpoint(host=fleet.primary.host, port=fleet.primary.port)
+        endpoint = fleet.primary.endpoint
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await isolated.recovery.StartRecovery(recovery_pb2.StartRecoveryRequest(failed=endpoint), timeout=10)
+            await isolated.recovery.StartRecovery(recovery_pb2.StartRecoveryRequest(instance=endpoint), timeout=10)
         assert parse_error(refused.value).reason in ("NO_LEADER", "NOT_LEADER")
         assert await recovery_of(isolated, fleet.primary) is None
         await suite.heal()
@@ -166,9 +165,7 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
 
         await eventually(all_say_unreachable, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
         answer = await suite.node(1).analysis.Explain(
-            analysis_pb2.ExplainRequest(
-                instance=topology_pb2.Endpoint(host=fleet.primary.host, port=fleet.primary.port)
-            ),
+            analysis_pb2.ExplainRequest(instance=fleet.primary.endpoint),
             timeout=5,
         )
         rules = answer.explanations[0].rules

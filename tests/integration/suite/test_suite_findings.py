@@ -9,8 +9,8 @@ import grpc
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
+from services.shared.topology.convert import key_from_proto
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
@@ -37,8 +37,11 @@ async def finds(
 
     async def found() -> pb.Finding | None:
         findings = await node.findings()
-        seen[:] = [f"{pb.FindingKind.Name(each.kind)} {each.instance.port}: {each.description}" for each in findings]
-        about = (each for each in findings if each.kind == kind and each.instance.port == instance.port)
+        seen[:] = [
+            f"{pb.FindingKind.Name(each.kind)} {key_from_proto(each.instance).port}: {each.description}"
+            for each in findings
+        ]
+        about = (each for each in findings if each.kind == kind and key_from_proto(each.instance).port == instance.port)
         return next(about, None)
 
     wanted = f"{pb.FindingKind.Name(kind)} at {instance.name}"
@@ -60,9 +63,9 @@ async def finds_nothing(node: SuiteNode) -> None:
     await eventually(nothing, within=30, retry_on=grpc.aio.AioRpcError, message=node.findings)
 
 
-def endpoint(instance: LabInstance) -> topology_pb2.Endpoint:
+def endpoint(instance: LabInstance) -> str:
     """Return where a server responds."""
-    return topology_pb2.Endpoint(host=instance.host, port=instance.port)
+    return instance.endpoint
 
 
 async def test_what_is_wrong_with_servers_is_found_with_its_cause_and_its_cure(lab: Lab, tmp_path: Path) -> None:
@@ -128,7 +131,7 @@ async def a_broken_replica(node: SuiteNode, fleet: Fleet) -> None:
 
     await eventually(is_told, within=10, message="`primacy status` counts a finding that is not pending any more")
     await r1.execute("SET sql_log_bin = 0", "DELETE FROM app.once", "SET sql_log_bin = 1", "START REPLICA")
-    rejoin = recovery_pb2.StartRejoinRequest(instance=endpoint(r2), requested_by="test")
+    rejoin = recovery_pb2.StartRejoinRequest(instance=endpoint(r2), owner="test")
     await node.recovery.StartRejoin(rejoin, timeout=10)
     await finds_nothing(node)
 
@@ -178,12 +181,15 @@ async def lost_transactions(suite: Suite, fleet: Fleet) -> None:
     assert pb.FINDING_KIND_TRANSACTIONS_LOST not in {each.kind for each in await node.findings()}
 
     (other,) = (each for each in fleet.replicas if each is not successor)
-    request = recovery_pb2.StartSwitchoverRequest(cluster=other.endpoint, target=endpoint(other), requested_by="test")
+    request = recovery_pb2.StartSwitchoverRequest(cluster=other.endpoint, target=endpoint(other), owner="test")
     await node.recovery.StartSwitchover(request, timeout=10)  # The former primary that stands apart is no second one.
 
     async def has_ended() -> bool:
         newest = (await node.recoveries())[0]
-        return newest.state == recovery_pb2.Recovery.STATE_SUCCEEDED and newest.successor.port == other.port
+        return (
+            newest.state == recovery_pb2.Recovery.STATE_SUCCEEDED
+            and key_from_proto(newest.successor).port == other.port
+        )
 
     await eventually(has_ended, within=20, message="the switchover ends")
     await successor.execute("STOP REPLICA")

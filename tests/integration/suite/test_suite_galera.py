@@ -16,7 +16,7 @@ from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.galera import form_galera
 from tests.support.lab.replication import is_replicating
-from tests.support.outcome import ENDED_WELL, assert_conditions, name_of, source_of
+from tests.support.outcome import ENDED_WELL, assert_conditions, source_of
 from tests.support.recovery.lab_world import is_writable, rows
 from tests.support.suite import Suite, SuiteNode
 
@@ -65,7 +65,7 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
         )
         assert recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER, recovery
         assert recovery.state in ENDED_WELL, recovery
-        follows = next(each for each in (a, c) if each.endpoint == name_of(recovery.successor))
+        follows = next(each for each in (a, c) if each.endpoint == recovery.successor)
         assert await source_of(r) == follows.endpoint
         assert not await is_writable(r)
         # The cluster takes writes again once it has put the dead member out, later than the replica has moved.

@@ -189,7 +189,7 @@ async def hook_keeps_a_switchover_from_beginning(suite: Suite, primary: LabInsta
     leader = await suite.leader()
 
     async def switch_over() -> pb.Recovery:
-        request = pb.StartSwitchoverRequest(cluster=entry.cluster_id, requested_by="me")
+        request = pb.StartSwitchoverRequest(cluster=entry.cluster_id, owner="me")
         started = (await leader.recovery.StartSwitchover(request, timeout=20)).recovery.recovery_id
         return await eventually(lambda: closed(leader, started), within=30, message=suite.logs)
 

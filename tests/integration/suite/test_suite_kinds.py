@@ -24,7 +24,7 @@ from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.replication import has_unapplied, is_replicating, replicate
-from tests.support.outcome import ENDED_WELL, is_writable, name_of, source_of, writable
+from tests.support.outcome import ENDED_WELL, is_writable, source_of, writable
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite, SuiteNode
 
@@ -44,7 +44,7 @@ async def closed(
     """Wait until the newest recovery of a kind of an instance has ended; return it, whose story must be complete."""
 
     async def over() -> pb.Recovery | None:
-        about = [each for each in await suite.node(1).recoveries() if name_of(each.failed) == failed.endpoint]
+        about = [each for each in await suite.node(1).recoveries() if each.instance == failed.endpoint]
         found = next((each for each in about if each.kind == kind), None)
         return found if found is not None and found.HasField("end_time") else None
 
@@ -75,7 +75,7 @@ async def seen(suite: Suite, holds: Callable[[dict[str, topology_pb2.Instance]],
 
 
 def reads_from(known: dict[str, topology_pb2.Instance], replica: LabInstance) -> list[str]:
-    return [name_of(channel.source) for channel in known[replica.endpoint].channels]
+    return [channel.source for channel in known[replica.endpoint].channels]
 
 
 async def follows(replica: LabInstance, source: LabInstance) -> bool:
@@ -105,7 +105,7 @@ async def intermediate_is_dead(suite: Suite, fleet: Fleet) -> None:
     i.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_INTERMEDIATE, i)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert name_of(recovery.successor) == x.endpoint, MessageToJson(recovery)
+    assert recovery.successor == x.endpoint, MessageToJson(recovery)
     await insert(fleet["p"], 3)
     for replica in (fleet["r"], fleet["s"]):
         assert await follows(replica, x)
@@ -153,7 +153,7 @@ async def replicas_connect_anew(suite: Suite, fleet: Fleet) -> None:
     await p.network.hang()
     recovery = await closed(suite, pb.RECOVERY_KIND_RECONNECT, p)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert {name_of(step.instance) for step in recovery.steps} == {each.endpoint for each in replicas}
+    assert {step.instance for step in recovery.steps} == {each.endpoint for each in replicas}
     await eventually(lambda: anew(connections, before), within=20)
     for connection in holding:
         connection.close()
@@ -180,8 +180,10 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
     await seen(suite, lambda known: known[p.endpoint].co_primary and known[x.endpoint].co_primary)
     await eventually(partial(is_replicating, p), within=20)
     await seen(suite, lambda known: instance_from_proto(known[p.endpoint]).steady)
-    target = registry_pb2.Target(instance=topology_pb2.Endpoint(host=x.host, port=x.port))
-    request = registry_pb2.BeginDowntimeRequest(request_id=str(uuid.uuid4()), owner="me", reason="test", target=target)
+    instance = x.endpoint
+    request = registry_pb2.BeginDowntimeRequest(
+        request_id=str(uuid.uuid4()), owner="me", reason="test", instance=instance
+    )
     request.duration.FromSeconds(3600)
     await suite.node(1).registry.BeginDowntime(request, timeout=5)
     await seen(suite, lambda known: known[x.endpoint].HasField("downtime"))
@@ -189,7 +191,7 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
     await seen(suite, lambda known: not known[x.endpoint].HasField("downtime"))
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert name_of(recovery.successor) == x.endpoint, MessageToJson(recovery)
+    assert recovery.successor == x.endpoint, MessageToJson(recovery)
     assert await writable([each for each in fleet if each is not p]) == [x]
     await insert(x, 6)
     for name in ("i", "r", "s"):
@@ -220,7 +222,7 @@ async def co_primary_that_was_read_only_is_dead(suite: Suite, fleet: Fleet) -> N
 
     async def left_alone() -> bool:
         blocked = (await node.recovery.ListBlockers(pb.ListBlockersRequest(), timeout=5)).blocked
-        return any(name_of(each.instance) == p.endpoint and "its co-primary" in each.reason for each in blocked)
+        return any(each.instance == p.endpoint and "its co-primary" in each.reason for each in blocked)
 
     await eventually(left_alone, within=20, message=suite.logs)
     assert (await node.primaries())[x.endpoint].epoch == before
@@ -260,7 +262,7 @@ async def replica_that_has_most_is_lost(suite: Suite, fleet: Fleet) -> LabInstan
         request_id=str(uuid.uuid4()),
         owner="ada",
         reason="backups",
-        instance=topology_pb2.Endpoint(host=r3.host, port=r3.port),
+        instance=r3.endpoint,
         rule=topology_pb2.PROMOTION_RULE_MUST_NOT,
     )
     await suite.node(1).registry.SetPromotionRule(rule, timeout=10)
@@ -275,13 +277,13 @@ async def replica_that_has_most_is_lost(suite: Suite, fleet: Fleet) -> LabInstan
     p.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, p)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES, MessageToJson(recovery)
-    assert [name_of(each) for each in recovery.lost_replicas] == [r3.endpoint]
+    assert list(recovery.lost_replicas) == [r3.endpoint]
     assert recovery.loss.state != pb.Loss.STATE_PROVEN_NONE, MessageToJson(recovery)
     assert recovery.loss.gtid_set.startswith(p.server_uuid)
     assert (await r3.query("SHOW REPLICA STATUS"))[0]["Replica_IO_Running"] == "No", "its relay log is kept"
-    assert await writable((r1, r2, r3)) == [each for each in (r1, r2) if each.endpoint == name_of(recovery.successor)]
+    assert await writable((r1, r2, r3)) == [each for each in (r1, r2) if each.endpoint == recovery.successor]
     await seen(suite, lambda known: known[r3.endpoint].downtime.reason == "lost-in-recovery")
-    return r1 if name_of(recovery.successor) == r1.endpoint else r2
+    return r1 if recovery.successor == r1.endpoint else r2
 
 
 async def former_primary_with_more_stays_apart(suite: Suite, fleet: Fleet) -> None:
@@ -291,7 +293,7 @@ async def former_primary_with_more_stays_apart(suite: Suite, fleet: Fleet) -> No
     former = await closed(suite, pb.RECOVERY_KIND_FORMER_PRIMARY, p)
     assert former.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(former)
     assert former.loss.gtid_set.startswith(p.server_uuid)
-    request = pb.StartRejoinRequest(instance=topology_pb2.Endpoint(host=p.host, port=p.port), requested_by="ada")
+    request = pb.StartRejoinRequest(instance=p.endpoint, owner="ada")
     await suite.node(1).recovery.StartRejoin(request, timeout=10)
     apart = await closed(suite, pb.RECOVERY_KIND_REJOIN, p, by="ada")
     assert apart.state == pb.Recovery.STATE_FAILED, MessageToJson(apart)
@@ -314,7 +316,7 @@ async def former_primary_with_nothing_of_its_own_rejoins(suite: Suite, fleet: Fl
     first.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, first)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
-    assert name_of(recovery.successor) == second.endpoint
+    assert recovery.successor == second.endpoint
     await insert(second, 4)
     await first.start()
     rejoined = await closed(suite, pb.RECOVERY_KIND_REJOIN, first)

@@ -19,7 +19,7 @@ from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.outcome import assert_failed_over, ended_recovery, is_writable, name_of, recovery_of, writable
+from tests.support.outcome import assert_failed_over, ended_recovery, is_writable, recovery_of, writable
 from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -130,7 +130,7 @@ async def silent_nodes_are_waited_for_a_moment(
 
 async def misses_replication(node: SuiteNode, primary: LabInstance) -> bool:
     """Return whether a node finds that the primary responds and nobody replicates."""
-    kinds = [finding.kind for finding in await node.findings() if name_of(finding.instance) == primary.endpoint]
+    kinds = [finding.kind for finding in await node.findings() if finding.instance == primary.endpoint]
     return kinds == [analysis_pb2.FINDING_KIND_ALL_PRIMARY_REPLICAS_NOT_REPLICATING]
 
 

@@ -9,20 +9,19 @@ import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.replication import is_replicating, replicate
-from tests.support.outcome import name_of, source_of, writable
+from tests.support.outcome import source_of, writable
 from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
 
 
-def endpoint(instance: LabInstance) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=instance.host, port=instance.port)
+def endpoint(instance: LabInstance) -> str:
+    return instance.endpoint
 
 
 async def cluster_of(node: SuiteNode, instance: LabInstance) -> str:
@@ -34,7 +33,7 @@ async def ended(suite: Suite, kind: recovery_pb2.RecoveryKind.ValueType, failed:
 
     async def found() -> recovery_pb2.Recovery | None:
         for each in await suite.node(1).recoveries():
-            if (each.kind, name_of(each.failed)) == (kind, failed.endpoint):
+            if (each.kind, each.instance) == (kind, failed.endpoint):
                 return each if each.HasField("end_time") else None
         return None
 
@@ -58,7 +57,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
         node = suite.node(1)
         cluster = await cluster_of(node, r1)
         checked = await node.analysis.Preflight(analysis_pb2.PreflightRequest(cluster=cluster), timeout=20)
-        advice = {each.check: list(each.statements) for each in checked.advice if name_of(each.endpoint) == r1.endpoint}
+        advice = {each.check: list(each.statements) for each in checked.advice if each.instance == r1.endpoint}
         assert "several-writable" not in advice, "it would stop all writes"
         assert advice["left-over-channel"] == ["STOP REPLICA FOR CHANNEL ''", "RESET REPLICA ALL FOR CHANNEL ''"]
 
@@ -80,7 +79,7 @@ async def test_primary_that_was_promoted_by_hand_is_one_although_its_channel_is_
         failed_over = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r2)
         assert failed_over.state == recovery_pb2.Recovery.STATE_SUCCEEDED, failed_over
         (successor,) = await writable((p, r1))
-        assert successor.endpoint == name_of(failed_over.successor)
+        assert successor.endpoint == failed_over.successor
 
 
 async def test_former_primary_that_comes_back_writable_is_fenced_although_it_replicates(

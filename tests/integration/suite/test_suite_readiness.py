@@ -17,6 +17,7 @@ from services.ctl.nodes import Service
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.settings import ServiceSettings
+from services.shared.topology.convert import key_from_proto
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab
@@ -73,7 +74,10 @@ async def start_replica_with_user(suite: Suite, fleet: Fleet) -> None:
     await expect_readiness(suite, "no-replication-account")  # A stop that a probe sees brings the login forward.
     await replica.execute(start)
     await suite.settled(fleet)
-    assert (await expect_readiness(suite, "no-replication-account")).conditions[-1].instance.port == replica.port
+    assert (
+        key_from_proto((await expect_readiness(suite, "no-replication-account")).conditions[-1].instance).port
+        == replica.port
+    )
     await primary.execute(f"ALTER USER {account.user} IDENTIFIED BY 'rotated'")
     await replica.execute("STOP REPLICA", store.format(account.user, "rotated"), "START REPLICA")
     await expect_readiness(suite, "replication-password-changed")
@@ -98,7 +102,7 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
                 return True
 
             await eventually(is_healthy, within=60)
-            plan = (await node.recovery.Plan(recovery_pb2.PlanRequest(failed=cluster.primary), timeout=10)).plan
+            plan = (await node.recovery.Plan(recovery_pb2.PlanRequest(instance=cluster.primary), timeout=10)).plan
             assert (cluster.rehearsal.candidate, cluster.rehearsal.loss.state) == (plan.chosen, plan.loss.state)
 
             await suite.set_policy(loss_rule=LossRule.LOSSLESS)

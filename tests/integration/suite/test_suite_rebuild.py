@@ -15,6 +15,7 @@ from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.shared.registry.policy import Durability
+from services.shared.topology.convert import key_from_proto
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
@@ -115,14 +116,16 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
             assert "never rebuilt" in (await run(suite, f"rebuild {p.endpoint}")).err
 
             p.kill()
-            second = by_port[(await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor.port]
+            second = by_port[key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port]
             await insert(second, 2)
             await add_unacknowledged_row(p, source)
             await p.start("--read-only")
             async with supervised(p):
                 rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
             assert rebuild.extra.never_acknowledged, rebuild.extra
-            assert {step.source.port for step in rebuild.steps if step.kind == pb.STEP_KIND_COPY} == by_port.keys() - {
+            assert {
+                key_from_proto(step.source).port for step in rebuild.steps if step.kind == pb.STEP_KIND_COPY
+            } == by_port.keys() - {
                 p.port,
                 second.port,
             }
@@ -142,7 +145,7 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
                 (second.data / "master.info").write_bytes(bytes(100))
                 (second.data / "relay-log.info").write_bytes(bytes(100))
             await second.start()
-            await insert(by_port[(await newest(suite, pb.RECOVERY_KIND_REJOIN)).successor.port], 4)
+            await insert(by_port[key_from_proto((await newest(suite, pb.RECOVERY_KIND_REJOIN)).successor).port], 4)
             await eventually(lambda: has_rows(second, 1, 2, 3, 4), within=10)
             await eventually(lambda: is_healthy(suite), within=40)
 
@@ -210,7 +213,7 @@ async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path
 
             await eventually(shows_progress, within=40, message=suite.logs)
             p.kill()
-            assert (await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor.port == r1.port
+            assert key_from_proto((await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor).port == r1.port
             await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_CANCELLED)
             assert "was not completed" in (await run(suite, f"rejoin {r2.endpoint}")).err
 

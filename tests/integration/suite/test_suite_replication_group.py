@@ -16,7 +16,7 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.group import GROUP_NAME, form_group, group_primary, members_seen_by
-from tests.support.outcome import ENDED_WELL, assert_conditions, name_of, source_of
+from tests.support.outcome import ENDED_WELL, assert_conditions, source_of
 from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
@@ -89,7 +89,7 @@ async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows
         )
         assert recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER
         assert recovery.state in ENDED_WELL, recovery
-        follows = next(each for each in (a, c) if each.endpoint == name_of(recovery.successor))
+        follows = next(each for each in (a, c) if each.endpoint == recovery.successor)
         await eventually(lambda: follows_now(r, follows), within=10)
 
         new = await eventually(lambda: elected(a, c), within=20)

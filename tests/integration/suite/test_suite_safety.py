@@ -16,7 +16,7 @@ from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.replication import executed_gtids, has_applied, has_received_all
-from tests.support.outcome import name_of, writable
+from tests.support.outcome import writable
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite
 
@@ -88,7 +88,7 @@ async def test_replica_that_was_promoted_by_hand_stays_the_only_writer(
 
         if is_complete:
             failover = await failover_of(suite)
-            assert (name_of(failover.successor), failover.state) == (r1.endpoint, pb.Recovery.STATE_SUCCEEDED)
+            assert (failover.successor, failover.state) == (r1.endpoint, pb.Recovery.STATE_SUCCEEDED)
             for sibling in siblings:
                 assert await has_applied(sibling, await executed_gtids(r1), within=10)
         else:
@@ -114,7 +114,7 @@ async def test_stale_replica_that_starts_first_waits_for_the_one_with_the_transa
         await stale.start()
         await blocked_because(suite, "replica_wait")
         await complete.restart()
-        assert name_of((await failover_of(suite)).successor) == complete.endpoint
+        assert (await failover_of(suite)).successor == complete.endpoint
         assert await rows(complete) == [1]
 
 
@@ -159,7 +159,7 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
         assert done.code == 0, done
         p.kill()
         failover = await failover_of(suite)
-        assert (name_of(failover.successor), list(failover.lost_replicas)) == (r2.endpoint, [])
+        assert (failover.successor, list(failover.lost_replicas)) == (r2.endpoint, [])
 
 
 @pytest.mark.mysql

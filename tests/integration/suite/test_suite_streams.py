@@ -18,7 +18,6 @@ from primacy.consensus.v1 import primary_pb2, registry_pb2
 from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
 from services.ctl.nodes import Service
-from services.ctl.text import endpoint_text
 from services.gateway.rpc import public_methods
 from services.shared.runtime.roles import REQUIRED
 from tests.support.command_line import primacy
@@ -64,10 +63,10 @@ async def _topology(node: SuiteNode, messages: list[Any]) -> None:
     clusters: dict[str, Any] = {}
     for message in messages:
         snapshot, delta = message.snapshot, message.delta
-        instances |= {endpoint_text(new.endpoint): new for new in (*snapshot.instances, *delta.changed_instances)}
+        instances |= {new.endpoint: new for new in (*snapshot.instances, *delta.changed_instances)}
         clusters |= {new.cluster_id: new for new in (*snapshot.clusters, *delta.changed_clusters)}
         for endpoint in delta.removed_instances:
-            instances.pop(endpoint_text(endpoint), None)
+            instances.pop(endpoint, None)
         for cluster_id in delta.removed_cluster_ids:
             clusters.pop(cluster_id, None)
     _assert_same(instances.values(), (await _call(node, "ListInstances")).instances)
@@ -101,7 +100,7 @@ async def _findings(node: SuiteNode, messages: list[Any]) -> None:
 
 async def _verdicts(node: SuiteNode, messages: list[Any]) -> None:
     streamed, listed = (
-        {endpoint_text(verdict.instance): verdict.kind for verdict in _sum_by_instance(stream)}
+        {verdict.instance: verdict.kind for verdict in _sum_by_instance(stream)}
         for stream in (messages, [await _first_message(node, "WatchVerdicts")])
     )
     assert streamed == listed

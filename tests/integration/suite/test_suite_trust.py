@@ -10,7 +10,6 @@ from pathlib import Path
 import grpc
 import pytest
 from primacy.consensus.v1 import registry_pb2, state_pb2
-from primacy.topology.v1.topology_pb2 import Endpoint
 
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
@@ -30,7 +29,7 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 node = suite.node(1)
 
                 async def is_pinned(server: LabInstance) -> bool:
-                    request = registry_pb2.ListServerKeysRequest(instance=Endpoint(host=server.host, port=server.port))
+                    request = registry_pb2.ListServerKeysRequest(instance=server.endpoint)
                     pins = (await node.registry.ListServerKeys(request, timeout=5)).server_keys
                     digest = hashlib.sha256((server.data / "public_key.pem").read_bytes().rstrip(b"\0")).hexdigest()
                     return [pin.fingerprint for pin in pins] == [f"rsa:{digest}"]
@@ -56,7 +55,7 @@ async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_p
                 await eventually(lambda: status_advises(accept_key), within=30, message=suite.logs)
                 await primacy(*accept_key.split(), "--nodes", str(node.node))
                 await eventually(lambda: is_pinned(rebuilt), within=30, message=suite.logs)
-                endpoint = Endpoint(host=fleet.primary.host, port=fleet.primary.port)
+                endpoint = fleet.primary.endpoint
                 other = state_pb2.PinServerKeyRequest(
                     request_id=str(uuid.uuid4()), owner="node2", instance=endpoint, fingerprint="rsa:0"
                 )
@@ -89,9 +88,7 @@ async def test_replicas_at_all_addresses_of_a_mariadb_primary_take_part_in_its_f
                     assert known.keys() == set(fleet.endpoints)
                     assert len({server.cluster_id for server in known.values()}) == 1
                     assert bool(known[primary.endpoint].other_endpoints) == (alias in redirected)
-                    return all(
-                        known[replica.endpoint].channels[0].HasField("configured_source") for replica in redirected
-                    )
+                    return all(bool(known[replica.endpoint].channels[0].configured_source) for replica in redirected)
 
                 await suite.settled(fleet)
                 await eventually(lambda: is_one_cluster(early), within=20)

@@ -48,7 +48,7 @@ class ChangeWorld:
     def request(self, kind: ChangeKind, instance: LabInstance, target: LabInstance | None = None, **facts: Any) -> Any:
         """Return a request by the servers it is about."""
         below = key_of(target) if target is not None else None
-        return ChangeRequest(kind, key_of(instance), below, requested_by="ada", reason="a test", **facts)
+        return ChangeRequest(kind, key_of(instance), below, owner="ada", reason="a test", **facts)
 
     async def plan(self, *asked: Any, **facts: Any) -> ChangePlan:
         """Plan a change as the topology is now."""

@@ -22,7 +22,6 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from tests.support.forked import ForkedProcess
 from tests.support.lab import Credentials
@@ -44,10 +43,6 @@ class NodeUnavailable(Exception):
 
 def node_address(site: str) -> str:
     return address(site, 1)
-
-
-def endpoint_text(endpoint: topology_pb2.Endpoint) -> str:
-    return f"{endpoint.host}:{endpoint.port}"
 
 
 def verdict_word(verdict: int) -> str:
@@ -110,7 +105,7 @@ class Api:
         """Return the published primary; empty = none. A detached server may appear as a further, unnamed cluster."""
         response = await self._call("PrimaryService/ListPrimaries", primary_pb2.ListPrimariesResponse())
         entries = [entry for entry in response.primaries if entry.alias == CLUSTER] or list(response.primaries)
-        return endpoint_text(entries[0].endpoint) if entries else ""
+        return entries[0].endpoint if entries else ""
 
     async def recoveries(self) -> list[recovery_pb2.Recovery]:
         """Return the latest recoveries, newest first."""
@@ -152,7 +147,7 @@ class Api:
         """Return the servers whose last probe succeeded."""
         response = await self._call("DiscoveryService/GetTopology", discovery_pb2.GetTopologyResponse())
         instances = response.snapshot.instances
-        return {endpoint_text(instance.endpoint) for instance in instances if instance.reading.last_check_valid}
+        return {instance.endpoint for instance in instances if instance.reading.last_check_valid}
 
     async def leads(self) -> bool:
         response = await self._call("GroupService/GetStatus", consensus_pb2.GetStatusResponse())

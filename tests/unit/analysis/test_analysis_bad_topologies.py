@@ -116,11 +116,11 @@ def test_instances_without_any_value_are_judged(limits: AnalysisLimits) -> None:
 
 def test_nulls_everywhere_in_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     names = ("reading", "channels", "semi_sync", "gtid_mode", "downtime", "depth", "co_primary", "group", "read_only")
-    blank = {"endpoint": {"host": "db0", "port": 3306}, **dict.fromkeys(names)}
+    blank = {"endpoint": "db0:3306", **dict.fromkeys(names)}
     reader = {
-        "endpoint": {"host": "db1", "port": 3306},
+        "endpoint": "db1:3306",
         "reading": dict.fromkeys(("last_seen_time", "last_checked_time", "last_check_valid")),
-        "channels": [{"source": {"host": "db0", "port": 3306}, "lag": None, "io_state": None, "io_error": None}],
+        "channels": [{"source": "db0:3306", "lag": None, "io_state": None, "io_error": None}],
     }
     file = tmp_path / "nulls.json"
     file.write_text(json.dumps({"clusters": None, "snapshot_time": None, "instances": [blank, reader]}))

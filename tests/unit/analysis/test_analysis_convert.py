@@ -9,7 +9,6 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.analysis.v1 import verdict_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.analysis import convert
 from services.analysis.core.analyst import Analyst
@@ -130,7 +129,7 @@ def test_a_finding_goes_out_whole() -> None:
     assert message == pb.Finding(
         cluster_id="c1",
         cluster_alias="orders",
-        instance=topology_pb2.Endpoint(host="db0", port=3306),
+        instance="db0:3306",
         kind=pb.FINDING_KIND_DEAD_PRIMARY_AND_SOME_REPLICAS,
         orchestrator_code="DeadMasterAndSomeReplicas",
         actionable=True,
@@ -138,7 +137,7 @@ def test_a_finding_goes_out_whole() -> None:
         counts=pb.ReplicaCounts(replicas=2, valid=1, failing_to_connect=1, logging=2, row_based=2, major_versions=1),
         detect_time=time_to_proto(at(2)),
         server_uuid="uuid-0",
-        replicas=[topology_pb2.Endpoint(host=f"db{number}", port=3306) for number in (1, 2)],
+        replicas=[f"db{number}:3306" for number in (1, 2)],
         evidence_time=time_to_proto(at(1)),
         instance_type=pb.INSTANCE_TYPE_PRIMARY,
         recovery=pb.RECOVERY_CLASS_DEAD_PRIMARY,
@@ -162,7 +161,7 @@ def test_a_notice_goes_out_whole_and_is_an_alarm_once_a_restart_would_be_over() 
     wanted = pb.Finding(
         cluster_id="c1",
         cluster_alias="orders",
-        instance=topology_pb2.Endpoint(host="db0", port=3306),
+        instance="db0:3306",
         kind=pb.FINDING_KIND_SERVER_DOWN,
         description="why",
         remedy="do this",
@@ -189,7 +188,7 @@ def test_verdicts_come_as_they_went() -> None:
 
 def test_a_verdict_of_a_later_version_is_as_if_nothing_was_said() -> None:
     message = verdict_pb2.WatchVerdictsResponse(
-        changed=[pb.Verdict(instance=topology_pb2.Endpoint(host="db0", port=3306), kind=999)]  # type: ignore[arg-type]
+        changed=[pb.Verdict(instance="db0:3306", kind=999)]  # type: ignore[arg-type]
     )
     assert convert.peer_message_from_proto(message).changes == VerdictChanges(ended=(PRIMARY,))
 
@@ -200,7 +199,7 @@ def test_events_come_in_as_values() -> None:
     assert convert.event_from_proto(response(snapshot=snapshot_to_proto(snapshot))) == snapshot
     delta = discovery_pb2.TopologyDelta(
         changed_instances=[instance_to_proto(a_primary())],
-        removed_instances=[topology_pb2.Endpoint(host="db9", port=1)],
+        removed_instances=["db9:1"],
         changed_clusters=[cluster_to_proto(CLUSTER)],
         removed_cluster_ids=["c9"],
     )
@@ -219,20 +218,20 @@ def test_an_event_of_a_later_version_is_passed_over() -> None:
 
 def test_changes_and_progress_differ() -> None:
     changes = convert.changes_to_proto(FindingChanges(7, ended=(PRIMARY,)), 8, None, START)
-    assert (changes.revision, changes.progress, changes.ended[0].host) == (7, False, "db0")
+    assert (changes.revision, changes.progress, key_from_proto(changes.ended[0]).host) == (7, False, "db0")
     assert not changes.HasField("staleness")
     progress = convert.changes_to_proto(None, 8, timedelta(seconds=2), START)
     assert (progress.revision, progress.progress, progress.staleness.seconds) == (8, True, 2)
 
 
 def test_a_subject_is_an_instance_a_cluster_or_missing() -> None:
-    endpoint = topology_pb2.Endpoint(host="db0")
+    endpoint = "db0"
     assert convert.subject_from_proto(pb.ExplainRequest(instance=endpoint)) == PRIMARY
     assert convert.subject_from_proto(pb.ExplainRequest(cluster="orders")) == "orders"
     assert convert.subject_from_proto(pb.ExplainRequest(cluster="")) is None
     assert convert.subject_from_proto(pb.ExplainRequest()) is None
     with pytest.raises(InvalidField) as refusal:
-        convert.subject_from_proto(pb.ExplainRequest(instance=topology_pb2.Endpoint(port=1)))
+        convert.subject_from_proto(pb.ExplainRequest(instance=":1"))
     assert refusal.value.field == "instance.host"
 
 

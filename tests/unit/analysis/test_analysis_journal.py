@@ -18,7 +18,7 @@ def record(
     kind: recovery_pb2.RecoveryKind.ValueType, begun: float, ended: float, **fields: Any
 ) -> journal_pb2.RecoveryRecord:
     """Return a record of a recovery that has ended."""
-    recovery = recovery_pb2.Recovery(kind=kind, failed=key_to_proto(PRIMARY), **fields)
+    recovery = recovery_pb2.Recovery(kind=kind, instance=key_to_proto(PRIMARY), **fields)
     return journal_pb2.RecoveryRecord(
         register_time=time_to_proto(at(begun)),
         close_time=time_to_proto(at(ended)),

@@ -96,7 +96,7 @@ DEAD = FINDINGS[FindingKind.DEAD_PRIMARY]
     ("before", "after", "words"),
     [
         pytest.param('"gtid_mode": "ON"', '"gtid_mod": "ON"', ["instances[0].gtid_mod", "no such field"], id="name"),
-        pytest.param('"port": 3306', '"port": "high"', ["clusters[0].primary.port"], id="type"),
+        pytest.param('"db0:3306"', "3306", ["clusters[0].primary"], id="type"),
         pytest.param('"read_only": false', '"read_only": 0', ["instances[0].read_only"], id="boolean"),
         pytest.param("2026-03-01T12:00:02Z", "yesterday", ["snapshot_time"], id="time"),
         pytest.param("THREAD_STATE_ON", "THREAD_STATE_FAST", ["sql_state"], id="enum"),
@@ -133,9 +133,7 @@ def test_a_malformed_file_is_refused_with_field_and_line(
             id="a-setting-under-two-names",
         ),
         pytest.param({"settings": {"RecoverEverything": True}}, "settings.RecoverEverything", id="known-to-nobody"),
-        pytest.param(
-            {"memory": {"instances": [{"instance": {"host": "db9", "port": 1}}]}}, "db9:1", id="unknown-instance"
-        ),
+        pytest.param({"memory": {"instances": [{"instance": "db9:1"}]}}, "db9:1", id="unknown-instance"),
     ],
 )
 def test_malformed_settings_and_memories_are_refused(
@@ -223,12 +221,12 @@ def test_what_can_be_derived_need_not_be_written(name: str, tmp_path: Path, caps
 
 def test_port_zero_names_no_source(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     values = edited(FINDINGS[FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS])
-    values["instances"][0]["channels"] = [{"source": {"host": "db9", "port": 0}}]
+    values["instances"][0]["channels"] = [{"source": "db9:0"}]
     lines = told(capsys, write(tmp_path, json.dumps(values)))
     assert lines["db0:3306"]["code"] == "DEAD_PRIMARY_WITHOUT_REPLICAS"
 
 
-@pytest.mark.parametrize("source", [None, {}, {"host": ""}, {"host": "//db9", "port": 3306}])
+@pytest.mark.parametrize("source", [None, {}, "", "//db9:3306"])
 def test_channel_without_a_source_counts_for_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], source: object
 ) -> None:
@@ -242,7 +240,7 @@ def test_hosts_in_a_file_may_be_in_any_case_and_null_is_absent(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     values = edited(FINDINGS[FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS])
-    values["instances"][0]["endpoint"]["host"] = "DB0"
+    values["instances"][0]["endpoint"] = "DB0"
     values["instances"][0]["depth"] = values["instances"][0]["co_primary"] = None
     lines = told(capsys, write(tmp_path, json.dumps(values)))
     assert lines["db0:3306"]["code"] == "DEAD_PRIMARY_WITHOUT_REPLICAS"

@@ -194,7 +194,7 @@ def looked_at(
 
 def said(found: PreflightResponse, check: str) -> list[tuple[str, Impact, tuple[str, ...]]]:
     return [
-        (each.endpoint.host, Impact(each.severity), tuple(each.statements))
+        (key_from_proto(each.instance).host, Impact(each.severity), tuple(each.statements))
         for each in found.advice
         if each.check == check
     ]
@@ -679,9 +679,9 @@ def test_a_cluster_without_semi_sync_proves_nothing() -> None:
 )
 def test_what_was_not_read_is_said_to_be_unknown_and_never_fine(change: Change, checks: set[str]) -> None:
     found = looked_at(MY, {R1: change})
-    assert checks <= {each.check for each in found.undecided if key_from_proto(each.endpoint) == R1}
+    assert checks <= {each.check for each in found.undecided if key_from_proto(each.instance) == R1}
     assert all(each.reason for each in found.undecided)
-    assert not checks & {each.check for each in found.advice if key_from_proto(each.endpoint) == R1}
+    assert not checks & {each.check for each in found.advice if key_from_proto(each.instance) == R1}
 
 
 def test_the_worst_comes_first() -> None:
@@ -706,7 +706,7 @@ def test_queries_leave_out_what_a_version_has_not() -> None:
 def test_missing_account_for_a_former_primary_is_said_where_no_other_server_shows_one() -> None:
     def found(flavor: Flavor, keys: Sequence[InstanceKey], user: str = "") -> list[InstanceKey]:
         cluster = ClusterReading(P, tuple(server(key, flavor) for key in keys), replication_user=user)
-        return [key_from_proto(each.endpoint) for each in report_of(cluster).advice if each.check == "rejoin-account"]
+        return [key_from_proto(each.instance) for each in report_of(cluster).advice if each.check == "rejoin-account"]
 
     assert found(MY, (P, R1)) == [P]
     assert found(MARIA, (P, R1, R2)) == [P]

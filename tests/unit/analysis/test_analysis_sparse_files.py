@@ -16,8 +16,8 @@ Written = dict[str, Any]
 
 def one(name: str, reading: Written | None, source: str = "", io: str = ON, sql: str = ON, **more: Any) -> Written:
     """Return an instance of a file with next to nothing in it."""
-    channels = [{"source": {"host": source}, "io_state": io, "sql_state": sql}] if source else []
-    told: Written = {"endpoint": {"host": name}, "channels": channels, **more}
+    channels = [{"source": source, "io_state": io, "sql_state": sql}] if source else []
+    told: Written = {"endpoint": name, "channels": channels, **more}
     return told if reading is None else {**told, "reading": reading}
 
 
@@ -126,7 +126,7 @@ def test_who_also_reads_from_its_replica_is_no_top_of_a_pair(
 ) -> None:
     """What is below counts by the first source: db2 is below db0, db1 below db2, and db3 below that."""
     both = one("db2", VALID, "db0")
-    both["channels"].append({"name": "back", "source": {"host": "db1"}, "io_state": ON, "sql_state": ON})
+    both["channels"].append({"name": "back", "source": "db1", "io_state": ON, "sql_state": ON})
     lost = one("db3", VALID, "db1", CONNECTING)
     lost["channels"][0]["io_errno"] = 2003
     found = told({"instances": [one("db0", VALID), both, one("db1", VALID, "db2"), lost]}, tmp_path, capsys)
@@ -166,7 +166,7 @@ def test_a_position_without_a_time_is_the_present_one(tmp_path: Path, capsys: py
     values = {
         "snapshot_time": "2026-03-01T12:00:04Z",
         "instances": [primary, one("db1", VALID, "db0")],
-        "memory": {"instances": [{"instance": {"host": "db0"}, "suspect_time": "2026-03-01T11:59:52Z"}]},
+        "memory": {"instances": [{"instance": "db0", "suspect_time": "2026-03-01T11:59:52Z"}]},
     }
     assert told(values, tmp_path, capsys)["db0:3306"] == ("LockedSemiSyncMaster", False)
 
@@ -235,7 +235,7 @@ def test_what_cannot_be_read_is_named(
 
 def test_a_standstill_without_a_position_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "topology.json"
-    memory = {"instances": [{"instance": {"host": "db0"}, "suspect_time": SEEN}]}
+    memory = {"instances": [{"instance": "db0", "suspect_time": SEEN}]}
     file.write_text(json.dumps({"instances": [one("db0", VALID)], "memory": memory}), encoding="utf-8")
     assert main([str(file)]) == 2
     assert "memory.instances[0].suspect_time" in capsys.readouterr().err

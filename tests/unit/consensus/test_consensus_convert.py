@@ -10,7 +10,6 @@ import pytest
 from google.protobuf import duration_pb2, timestamp_pb2
 from primacy.consensus.v1 import journal_pb2 as pb
 from primacy.consensus.v1 import registry_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.consensus.api.convert import record_steps_from_proto, register_from_proto
 from services.consensus.api.registry_requests import KINDS, put_from_request
@@ -29,9 +28,9 @@ begin_downtime = partial(put_from_request, KINDS["downtime"])
 
 
 def downtime(begin_time: timestamp_pb2.Timestamp) -> registry_pb2.BeginDowntimeRequest:
-    target = registry_pb2.Target(instance=topology_pb2.Endpoint(host="db1", port=3306))
+    instance = "db1:3306"
     return registry_pb2.BeginDowntimeRequest(
-        request_id=ID, owner="ops", reason="upgrade", target=target, begin_time=begin_time
+        request_id=ID, owner="ops", reason="upgrade", instance=instance, begin_time=begin_time
     )
 
 

@@ -1,21 +1,20 @@
 from __future__ import annotations
 
 from primacy.recovery.v1 import change_pb2, recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import plain
 from services.ctl.views.plan import change_lines
 from services.ctl.views.recoveries import recovery_lines
 
-A, B = topology_pb2.Endpoint(host="a", port=3306), topology_pb2.Endpoint(host="b", port=3306)
+A, B = "a:3306", "b:3306"
 
 
 def test_record_of_a_change_says_what_was_asked_for_and_why() -> None:
     change = recovery_pb2.TopologyChange(
-        kind=change_pb2.CHANGE_KIND_RELOCATE, instance=A, target=B, reason="a new disk", requested_by="ada"
+        kind=change_pb2.CHANGE_KIND_RELOCATE, instance=A, source=B, reason="a new disk", owner="ada"
     )
     recovery = recovery_pb2.Recovery(
-        recovery_id="id", kind=recovery_pb2.RECOVERY_KIND_TOPOLOGY_CHANGE, failed=A, started_by="ada", change=change
+        recovery_id="id", kind=recovery_pb2.RECOVERY_KIND_TOPOLOGY_CHANGE, instance=A, started_by="ada", change=change
     )
     told = [plain(each) for each in recovery_lines(recovery)]
     assert "relocate a:3306 below b:3306" in told[0]
@@ -27,7 +26,7 @@ def test_servers_changed_side_by_side_are_told_apart() -> None:
     change = recovery_pb2.TopologyChange(
         kind=change_pb2.CHANGE_KIND_TAKE_SIBLINGS,
         instance=A,
-        target=A,
+        source=A,
         steps=steps,
         state=recovery_pb2.TopologyChange.STATE_RUNNING,
     )

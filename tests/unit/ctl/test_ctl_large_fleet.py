@@ -21,13 +21,13 @@ def text(lines: list[Line]) -> str:
 
 def cluster(number: int) -> topology_pb2.Cluster:
     """Return a cluster of twelve servers."""
-    endpoint = topology_pb2.Endpoint(host=f"db{number}", port=3306)
+    endpoint = f"db{number}:3306"
     return topology_pb2.Cluster(cluster_id=f"c{number}", alias=f"shop{number}", primary=endpoint, instance_count=12)
 
 
 def finding(number: int, kind: pb.FindingKind.ValueType, code: str, lost: str = "") -> pb.Finding:
     """Return a critical finding of the primary of a cluster."""
-    endpoint = topology_pb2.Endpoint(host=f"db{number}", port=3306)
+    endpoint = f"db{number}:3306"
     return pb.Finding(
         cluster_id=f"c{number}",
         instance=endpoint,

@@ -12,13 +12,13 @@ from primacy.topology.v1 import topology_pb2
 from services.ctl.output import json_line
 
 GOLDEN_PRIMARY = (
-    '{"cluster_id": "c", "alias": "", "endpoint": {"host": "p", "port": 3306}, "server_uuid": "", '
+    '{"cluster_id": "c", "alias": "", "endpoint": "p:3306", "server_uuid": "", '
     '"epoch": "7", "recovery_id": "", "former": [], "log_index": "0", "published_alias": ""}'
 )
 
 
 def test_names_are_those_of_the_proto_and_defaults_are_there() -> None:
-    primary = primary_pb2.Primary(cluster_id="c", endpoint=topology_pb2.Endpoint(host="p", port=3306), epoch=7)
+    primary = primary_pb2.Primary(cluster_id="c", endpoint="p:3306", epoch=7)
 
     assert json.loads(json_line(primary)) == json.loads(GOLDEN_PRIMARY)
 

@@ -15,7 +15,6 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, primary_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import Line, plain
 from services.ctl.views.findings import blockers_lines, changes_lines, explain_lines, findings_lines, is_alarm
@@ -33,9 +32,9 @@ def text(lines: Sequence[Line]) -> str:
     return "\n" + "\n".join(plain(content) for content in lines)
 
 
-def at(host: str) -> topology_pb2.Endpoint:
+def at(host: str) -> str:
     """Return `<host>:3306`."""
-    return topology_pb2.Endpoint(host=host, port=3306)
+    return f"{host}:3306"
 
 
 def ago(seconds: float) -> Timestamp:
@@ -82,7 +81,7 @@ CANDIDATES = [
     ),
 ]
 PLAN = recovery_pb2.Plan(
-    failed=at("p"),
+    instance=at("p"),
     chosen=at("r1"),
     candidates=CANDIDATES,
     steps=[
@@ -101,7 +100,7 @@ RECOVERY = recovery_pb2.Recovery(
     recovery_id="7d0c",
     kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
     cluster_alias="orders",
-    failed=at("p"),
+    instance=at("p"),
     orchestrator_code="DeadMaster",
     started_by="automatic",
     state=recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES,
@@ -216,7 +215,7 @@ lost replicas r3:3306"""
 
 
 def test_plan_without_a_successor_says_so() -> None:
-    (head, *_) = plan_lines(recovery_pb2.Plan(failed=at("p")))
+    (head, *_) = plan_lines(recovery_pb2.Plan(instance=at("p")))
 
     assert plain(head) == "if p:3306 were dead: no recovery is possible  (nothing was changed)"
 
@@ -255,7 +254,7 @@ acknowledged by ada at 2026-01-31 12:00:00.000Z: seen"""
 def test_recoveries_are_one_line_each() -> None:
     running = recovery_pb2.Recovery(
         recovery_id="8e1d",
-        failed=at("p"),
+        instance=at("p"),
         state=recovery_pb2.Recovery.STATE_RUNNING,
         start_time=ago(0),
         cluster_id="id",
@@ -279,7 +278,7 @@ def test_recoveries_are_one_line_each() -> None:
     ],
 )
 def test_kinds_of_recoveries_do_not_look_alike(kind: recovery_pb2.RecoveryKind.ValueType, description: str) -> None:
-    recovery = recovery_pb2.Recovery(kind=kind, failed=at("p"), successor=at("r"), cluster_alias="gone:3306")
+    recovery = recovery_pb2.Recovery(kind=kind, instance=at("p"), successor=at("r"), cluster_alias="gone:3306")
     shown = text(recoveries_lines([recovery]))
     assert description in shown
     assert "gone" not in shown, "a cluster that nobody has named is not called by a server that may be dead"
@@ -672,7 +671,7 @@ def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
         advice=[
             analysis_pb2.Advice(
                 severity=analysis_pb2.ADVICE_SEVERITY_WARNING,
-                endpoint=at("p"),
+                instance=at("p"),
                 check="sync_binlog",
                 problem="sync_binlog = 0",
                 reason="its binary log may lack transactions",
@@ -682,7 +681,7 @@ def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
         ],
         undecided=[
             analysis_pb2.UndecidedCheck(
-                severity=analysis_pb2.ADVICE_SEVERITY_CRITICAL, endpoint=at("r"), check="log_bin", reason="not read"
+                severity=analysis_pb2.ADVICE_SEVERITY_CRITICAL, instance=at("r"), check="log_bin", reason="not read"
             )
         ],
         unread=[at("q")],

@@ -7,7 +7,6 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.recovery.v1 import recovery_pb2
-from primacy.topology.v1 import topology_pb2
 
 from services.ctl.text import age_text, endpoint_text, enum_code, enum_word, span_text, time_text
 
@@ -57,4 +56,4 @@ def test_enum_value_of_a_newer_service_is_its_number() -> None:
     [("db1", 3306, "db1:3306"), ("::1", 3306, "[::1]:3306"), ("", 0, "-")],
 )
 def test_endpoint_is_host_and_port(host: str, port: int, text: str) -> None:
-    assert endpoint_text(topology_pb2.Endpoint(host=host, port=port)) == text
+    assert endpoint_text(f"{host}:{port}") == text

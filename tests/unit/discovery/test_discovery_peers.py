@@ -10,7 +10,6 @@ import pytest
 import pytest_asyncio
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
-from primacy.topology.v1 import topology_pb2
 
 from services.discovery.peers import PeersInterceptor
 from services.shared.runtime.errors import InstanceUnknown
@@ -19,7 +18,7 @@ from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 
-DB1 = topology_pb2.Endpoint(host="db1")
+DB1 = "db1"
 
 
 class Node(discovery_pb2_grpc.DiscoveryServiceServicer):
@@ -29,13 +28,13 @@ class Node(discovery_pb2_grpc.DiscoveryServiceServicer):
         self.told: list[str] = []
 
     async def Discover(self, request: pb.DiscoverRequest, context: Any) -> pb.DiscoverResponse:
-        self.told.append(f"discover {request.endpoint.host}")
+        self.told.append(f"discover {request.instance}")
         return pb.DiscoverResponse()
 
     async def Forget(self, request: pb.ForgetRequest, context: Any) -> pb.ForgetResponse:
-        if request.endpoint.host == "nobody":
+        if request.instance == "nobody":
             raise InstanceUnknown("nobody")
-        self.told.append(f"forget {request.endpoint.host}")
+        self.told.append(f"forget {request.instance}")
         return pb.ForgetResponse()
 
     async def Refresh(self, request: pb.RefreshRequest, context: Any) -> pb.RefreshResponse:
@@ -78,18 +77,18 @@ async def suite() -> AsyncIterator[Suite]:
 
 
 async def test_others_are_told_once_and_one_that_is_away_keeps_nobody(suite: Suite) -> None:
-    await suite.stub.Discover(pb.DiscoverRequest(endpoint=DB1), timeout=10)
-    await suite.stub.Forget(pb.ForgetRequest(endpoint=DB1), timeout=10)
+    await suite.stub.Discover(pb.DiscoverRequest(instance=DB1), timeout=10)
+    await suite.stub.Forget(pb.ForgetRequest(instance=DB1), timeout=10)
     assert suite.told == [["discover db1", "forget db1"]] * 3
 
 
 async def test_call_for_one_node_stays_there(suite: Suite) -> None:
-    await suite.stub.Discover(pb.DiscoverRequest(endpoint=DB1), timeout=10, metadata=(NEVER,))
-    await suite.stub.Refresh(pb.RefreshRequest(endpoint=DB1), timeout=10)
+    await suite.stub.Discover(pb.DiscoverRequest(instance=DB1), timeout=10, metadata=(NEVER,))
+    await suite.stub.Refresh(pb.RefreshRequest(instance=DB1), timeout=10)
     assert suite.told == [["discover db1", "refresh"], [], []]
 
 
 async def test_what_fails_here_is_not_passed_on(suite: Suite) -> None:
     with pytest.raises(grpc.aio.AioRpcError):
-        await suite.stub.Forget(pb.ForgetRequest(endpoint=topology_pb2.Endpoint(host="nobody")), timeout=10)
+        await suite.stub.Forget(pb.ForgetRequest(instance="nobody"), timeout=10)
     assert suite.told == [[], [], []]

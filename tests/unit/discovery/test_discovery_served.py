@@ -36,6 +36,7 @@ from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.roles import Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import ReportedReplica
 from services.shared.topology.reading import ReadingGap
 from tests.support.eventually import eventually
@@ -73,7 +74,9 @@ class Served:
     async def happened(self, **query: Any) -> list[str]:
         """What the history says, newest first."""
         response = await self.stub.ListHistory(pb.ListHistoryRequest(**query), timeout=10)
-        return [f"{each.endpoint.host} {pb.HistoryKind.Name(each.kind)[13:]}" for each in response.events]
+        return [
+            f"{key_from_proto(each.instance).host} {pb.HistoryKind.Name(each.kind)[13:]}" for each in response.events
+        ]
 
 
 @pytest.fixture
@@ -100,16 +103,16 @@ async def served(tmp_path: Path) -> AsyncIterator[Served]:
     served.store.close()
 
 
-def endpoint(name: str) -> topology_pb2.Endpoint:
-    return topology_pb2.Endpoint(host=name, port=3306)
+def endpoint(name: str) -> str:
+    return f"{name}:3306"
 
 
 async def test_discovery_by_another_name_finds_the_same_servers(served: Served) -> None:
     alias = endpoint("alias")
     served.prober.answers[key("alias")] = replace(P, key=key("alias"))
-    found = await served.stub.Discover(pb.DiscoverRequest(endpoint=alias), timeout=10)
-    assert found.instance.endpoint.host == "p"
-    assert [each.host for each in found.found] == ["p", "r1", "r2"]
+    found = await served.stub.Discover(pb.DiscoverRequest(instance=alias), timeout=10)
+    assert key_from_proto(found.instance.endpoint).host == "p"
+    assert [key_from_proto(each).host for each in found.found] == ["p", "r1", "r2"]
 
 
 async def next_of(stream: Any) -> pb.WatchTopologyResponse:
@@ -131,10 +134,13 @@ async def test_preflight_of_servers_that_tell_nothing_finds_nothing_fine(served:
         served.prober.answers[each.key] = replace(each, version="8.4.0")
     inspection = await served.stub.Inspect(pb.InspectRequest(cluster="p:3306"), timeout=10)
     found = report(*inspection_from_proto(inspection, ClusterContext(utc_now())))
-    assert [each.host for each in found.read] == ["p", "r1"]
-    assert [each.host for each in found.unread] == ["r2"]
+    assert [key_from_proto(each).host for each in found.read] == ["p", "r1"]
+    assert [key_from_proto(each).host for each in found.unread] == ["r2"]
     critical = [each for each in found.undecided if each.severity == analysis_pb2.ADVICE_SEVERITY_CRITICAL]
-    assert {(each.endpoint.host, each.check) for each in critical} >= {("p", "log-bin"), ("r1", "recovery-grants")}
+    assert {(key_from_proto(each.instance).host, each.check) for each in critical} >= {
+        ("p", "log-bin"),
+        ("r1", "recovery-grants"),
+    }
     assert {each.reason for each in critical if each.check == "log-bin"} == {
         "variables could not be read: denied (1227)"
     }
@@ -218,7 +224,7 @@ async def test_instances_are_filtered(served: Served) -> None:
     served.app.apply_registry(registry_of(tag, pool))
     for name, (wanted, found) in FILTERS.items():
         response = await served.stub.ListInstances(pb.ListInstancesRequest(filter=wanted), timeout=10)
-        assert [one.endpoint.host for one in response.instances] == found, name
+        assert [key_from_proto(one.endpoint).host for one in response.instances] == found, name
 
 
 async def test_clusters_are_found_and_forgotten_by_id_and_alias(served: Served) -> None:
@@ -227,23 +233,23 @@ async def test_clusters_are_found_and_forgotten_by_id_and_alias(served: Served) 
     error = await refusal(served.stub.GetCluster(pb.GetClusterRequest(cluster="q")))
     assert error.reason == "CLUSTER_UNKNOWN"
     gone = await served.stub.ForgetCluster(pb.ForgetClusterRequest(cluster="p:3306"))
-    assert [one.host for one in gone.forgotten] == ["p", "r1", "r2"]
+    assert [key_from_proto(one).host for one in gone.forgotten] == ["p", "r1", "r2"]
     assert not (await served.stub.ListInstances(pb.ListInstancesRequest())).instances
 
 
 async def test_many_servers_are_taken_at_once_and_filters_obeyed(served: Served) -> None:
     served.prober.answers[key("q")] = instance("q")
-    asked = pb.DiscoverManyRequest(endpoints=[endpoint("q"), endpoint("p"), endpoint("tool1"), endpoint("nobody")])
+    asked = pb.DiscoverManyRequest(instances=[endpoint("q"), endpoint("p"), endpoint("tool1"), endpoint("nobody")])
     response = await served.stub.DiscoverMany(asked, timeout=10)
     assert response.accepted_count == 3
-    assert [(one.endpoint.host, one.reason) for one in response.refused] == [
+    assert [(key_from_proto(one.endpoint).host, one.reason) for one in response.refused] == [
         ("tool1", "ignored by ignore_instances: '^tool' matches tool1:3306")
     ]
     await eventually(lambda: served.app.instance(key("q")), within=5, retry_on=Exception)
     status = await served.stub.GetDiscoveryStatus(pb.GetDiscoveryStatusRequest(), timeout=10)
     assert (status.ready, status.instance_count) == (True, 4)
-    assert [one.host for one in status.trying] == ["nobody"]
-    error = await refusal(served.stub.Discover(pb.DiscoverRequest(endpoint=endpoint("tool1")), timeout=10))
+    assert [key_from_proto(one).host for one in status.trying] == ["nobody"]
+    error = await refusal(served.stub.Discover(pb.DiscoverRequest(instance=endpoint("tool1")), timeout=10))
     assert error.reason == "ENDPOINT_IGNORED"
 
 
@@ -259,7 +265,7 @@ async def test_history_tells_what_happened_and_how_it_was(served: Served) -> Non
     served.prober.answers[R1.key] = instance("r1")
     served.prober.answers[R2.key] = instance("r2", "r1")
     for name in ("p", "r1", "r2"):
-        await served.stub.Refresh(pb.RefreshRequest(endpoint=endpoint(name)), timeout=10)
+        await served.stub.Refresh(pb.RefreshRequest(instance=endpoint(name)), timeout=10)
 
     async def told() -> bool:
         return "r2 REPOINTED" in await served.happened()
@@ -273,10 +279,13 @@ async def test_history_tells_what_happened_and_how_it_was(served: Served) -> Non
     assert [*first.events, *second.events] == (await served.stub.ListHistory(pb.ListHistoryRequest())).events
     past = await served.stub.GetTopology(pb.GetTopologyRequest(at_time=before), timeout=10)
     assert past.reconstructed
-    then = {one.endpoint.host: [each.source.host for each in one.channels] for one in past.snapshot.instances}
+    then = {
+        key_from_proto(one.endpoint).host: [key_from_proto(each.source).host for each in one.channels]
+        for one in past.snapshot.instances
+    }
     assert then == {"p": [], "r1": ["p"], "r2": ["p"]}
     (cluster,) = past.snapshot.clusters
-    assert cluster.primary.host == "p"
+    assert key_from_proto(cluster.primary).host == "p"
     for expired in (
         served.stub.GetTopology(pb.GetTopologyRequest(at_time=timestamp_pb2.Timestamp(seconds=9))),
         served.stub.ListHistory(pb.ListHistoryRequest(begin_time=timestamp_pb2.Timestamp(seconds=9))),
@@ -287,14 +296,14 @@ async def test_history_tells_what_happened_and_how_it_was(served: Served) -> Non
 async def test_names_are_resolved_and_ports_tried(served: Served) -> None:
     async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as listener:
         port = listener.sockets[0].getsockname()[1]
-        asked = topology_pb2.Endpoint(host="localhost", port=port)
-        found = await served.stub.Resolve(pb.ResolveRequest(endpoint=asked, connect=True), timeout=10)
+        asked = f"localhost:{port}"
+        found = await served.stub.Resolve(pb.ResolveRequest(instance=asked, connect=True), timeout=10)
     assert "127.0.0.1" in found.addresses
     assert found.connected
     assert found.HasField("connect_latency")
-    closed = await served.stub.Resolve(pb.ResolveRequest(endpoint=asked, connect=True), timeout=10)
+    closed = await served.stub.Resolve(pb.ResolveRequest(instance=asked, connect=True), timeout=10)
     assert (closed.connected, closed.error_number) == (False, 111)
-    nowhere = pb.ResolveRequest(endpoint=endpoint("no-such-host.invalid"))
+    nowhere = pb.ResolveRequest(instance=endpoint("no-such-host.invalid"))
     assert (await refusal(served.stub.Resolve(nowhere, timeout=20))).reason == "NAME_NOT_RESOLVED"
 
 
@@ -304,27 +313,27 @@ async def test_viewer_cannot_try_the_ports_of_other_hosts(served: Served) -> Non
         served.app, HistoryQueries(served.store), resolver, Inspector(served.app, served.queries)
     )
     set_caller(Caller("cert:eve", "", Role.VIEWER))
-    port = topology_pb2.Endpoint(host="127.0.0.1", port=22)
+    port = "127.0.0.1:22"
     with pytest.raises(InstanceUnknown):
-        await servicer.Resolve(pb.ResolveRequest(endpoint=port, connect=True), None)  # type: ignore[arg-type]
+        await servicer.Resolve(pb.ResolveRequest(instance=port, connect=True), None)  # type: ignore[arg-type]
 
 
 async def test_stream_of_one_cluster_has_its_changes_only(served: Served) -> None:
     expected = ReportedReplica(R1.key, R1.server_uuid)
     served.prober.answers[key("q")] = replace(instance("q"), replica_reports=(expected,))
-    await served.stub.Discover(pb.DiscoverRequest(endpoint=endpoint("q")), timeout=10)
+    await served.stub.Discover(pb.DiscoverRequest(instance=endpoint("q")), timeout=10)
     stream = served.stub.WatchTopology(pb.WatchTopologyRequest(cluster="p:3306", snapshot_parts=True))
     first = (await next_of(stream)).snapshot_part
     assert first.last
-    assert [one.endpoint.host for one in first.part.instances] == ["p", "r1", "r2"]
+    assert [key_from_proto(one.endpoint).host for one in first.part.instances] == ["p", "r1", "r2"]
     served.prober.answers[key("q")] = REFUSED
-    await served.stub.Refresh(pb.RefreshRequest(endpoint=endpoint("q")), timeout=10)
+    await served.stub.Refresh(pb.RefreshRequest(instance=endpoint("q")), timeout=10)
     served.prober.answers[R1.key] = instance("r1", "q")
-    await served.stub.Refresh(pb.RefreshRequest(endpoint=endpoint("r1")), timeout=10)
+    await served.stub.Refresh(pb.RefreshRequest(instance=endpoint("r1")), timeout=10)
     removed: list[str] = []
     while not removed:
         message = await next_of(stream)
-        assert "q" not in [one.endpoint.host for one in message.delta.changed_instances]
-        removed = [one.host for one in message.delta.removed_instances]
+        assert "q" not in [key_from_proto(one.endpoint).host for one in message.delta.changed_instances]
+        removed = [key_from_proto(one).host for one in message.delta.removed_instances]
     assert removed == ["r1"]
     stream.cancel()

@@ -21,9 +21,9 @@ def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **fa
     reading = pb.Reading(
         last_check_valid=not silent_s, last_seen_time=seen, first_missed_time=seen if silent_s else None
     )
-    member = pb.Instance(endpoint=pb.Endpoint(host=host, port=3306), reading=reading, **facts)
+    member = pb.Instance(endpoint=f"{host}:3306", reading=reading, **facts)
     if source:
-        member.channels.add(source=pb.Endpoint(host=source, port=3306), io_state=f"THREAD_STATE_{io}")
+        member.channels.add(source=f"{source}:3306", io_state=f"THREAD_STATE_{io}")
     return member
 
 

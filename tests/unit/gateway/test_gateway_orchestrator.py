@@ -12,6 +12,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator.api import acts
 from services.gateway.orchestrator.values import Inventory, in_brackets, tree
+from services.shared.topology.convert import key_from_proto
 from tests.support.http import fetch
 from tests.support.scripted_node import ScriptedNode, cluster_named
 from tests.unit.gateway.test_gateway_rpc import Discovery, gateway
@@ -19,11 +20,9 @@ from tests.unit.gateway.test_gateway_rpc import Discovery, gateway
 
 def server(host: str, source: str = "") -> pb.Instance:
     on = pb.THREAD_STATE_ON
-    channel = pb.ReplicationChannel(
-        source=pb.Endpoint(host=source, port=3306), io_state=on, sql_state=on, lag=Duration(seconds=1)
-    )
+    channel = pb.ReplicationChannel(source=f"{source}:3306", io_state=on, sql_state=on, lag=Duration(seconds=1))
     return pb.Instance(
-        endpoint=pb.Endpoint(host=host, port=3306),
+        endpoint=f"{host}:3306",
         cluster_id="c1",
         version="8.4.3",
         read_only=bool(source),
@@ -34,7 +33,7 @@ def server(host: str, source: str = "") -> pb.Instance:
 
 
 SNAPSHOT = pb.TopologySnapshot(
-    clusters=[pb.Cluster(cluster_id="c1", alias="shop", primary=pb.Endpoint(host="db1", port=3306), instance_count=3)],
+    clusters=[pb.Cluster(cluster_id="c1", alias="shop", primary="db1:3306", instance_count=3)],
     instances=[server("db3", "db2"), server("db1"), server("db2", "db1")],
 )
 
@@ -88,7 +87,7 @@ async def test_names_of_orchestrator() -> None:
 async def test_instance_may_have_an_ipv6_address(path: str) -> None:
     discovery = KnownFleet()  # type: ignore[abstract]
     discovery.snapshot = pb.TopologySnapshot(
-        clusters=[pb.Cluster(cluster_id="c1", primary=pb.Endpoint(host="::1", port=3306))], instances=[server("::1")]
+        clusters=[pb.Cluster(cluster_id="c1", primary="::1:3306")], instances=[server("::1")]
     )
     async with gateway(discovery) as (port, _):
         found = (await fetch(port, f"/api/{path}")).json
@@ -106,8 +105,8 @@ async def test_recover_starts_again_for_a_new_failure_and_answers_the_second_cal
             recovery_id=name,
             kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
             orchestrator_code="DeadMaster",
-            failed=primary.endpoint,
-            successor=pb.Endpoint(host=successor, port=3306),
+            instance=primary.endpoint,
+            successor=f"{successor}:3306",
             state=recovery_pb2.Recovery.STATE_SUCCEEDED,
         )
         made.end_time.GetCurrentTime()
@@ -118,7 +117,7 @@ async def test_recover_starts_again_for_a_new_failure_and_answers_the_second_cal
     recorded = [last_week]
 
     def start(_: Any) -> recovery_pb2.StartRecoveryResponse:
-        recorded.insert(0, recovery("new", replica.endpoint.host))
+        recorded.insert(0, recovery("new", key_from_proto(replica.endpoint).host))
         return recovery_pb2.StartRecoveryResponse(recovery=recorded[0])
 
     node.answers |= {
@@ -126,9 +125,9 @@ async def test_recover_starts_again_for_a_new_failure_and_answers_the_second_cal
         "StartRecovery": start,
     }
     async with node.behind_gateway() as port:
-        path = f"/api/recover/{primary.endpoint.host}/{primary.endpoint.port}"
+        path = f"/api/recover/{key_from_proto(primary.endpoint).host}/{key_from_proto(primary.endpoint).port}"
         answers = [(await fetch(port, path)).json for _ in range(2)]
-    assert [each["Details"]["Hostname"] for each in answers] == [replica.endpoint.host] * 2
+    assert [each["Details"]["Hostname"] for each in answers] == [key_from_proto(replica.endpoint).host] * 2
     assert len(recorded) == 2
 
 

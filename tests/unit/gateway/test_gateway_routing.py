@@ -28,7 +28,7 @@ from tests.support.http import fetch
 
 
 def primary(host: str, epoch: int, cluster_id: str = "c1", alias: str = "shop") -> primary_pb2.Primary:
-    endpoint = topology_pb2.Endpoint(host=host, port=3306)
+    endpoint = f"{host}:3306"
     return primary_pb2.Primary(cluster_id=cluster_id, alias=alias, endpoint=endpoint, epoch=epoch, log_index=epoch)
 
 
@@ -55,7 +55,7 @@ class Journal(journal_pb2_grpc.JournalServiceServicer):
     def record(self, failed: str, chosen: str = "", *, is_open: bool = True, epoch: int = 0, error: str = "") -> None:
         recovery = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, epoch=epoch, error=error)
         if chosen:
-            recovery.successor.CopyFrom(topology_pb2.Endpoint(host=chosen, port=3306))
+            recovery.successor = f"{chosen}:3306"
         record = journal_pb2.RecoveryRecord(
             recovery_id="1", failed_instance=f"{failed}:3306", open=is_open, data=recovery.SerializeToString()
         )

@@ -9,7 +9,6 @@ from typing import Any, Final
 import pytest
 from google.protobuf import timestamp_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.gates.attempts import KEPT, Attempt, Attempts, RecoveryFilter
 from services.recovery.core.model.errors import NoActionableFinding
@@ -79,9 +78,9 @@ async def test_refused_request_and_finding_without_candidate_are_listed() -> Non
     fleet = FakeFleet(primary(), replica("a", promotion_rule=PromotionRule.MUST_NOT))
     async with running(Node(fleet)) as node:
         servicer = RecoveryServicer(node.app)
-        endpoint = topology_pb2.Endpoint(host=P.host, port=P.port)
+        endpoint = str(P)
         with pytest.raises(NoActionableFinding):
-            await servicer.StartRecovery(pb.StartRecoveryRequest(failed=endpoint, requested_by="ada"), None)
+            await servicer.StartRecovery(pb.StartRecoveryRequest(instance=endpoint, owner="ada"), None)
         node.find()
         await quiet(node)
         listed = (await servicer.ListAttempts(pb.ListAttemptsRequest(cluster="shop"), None)).attempts

@@ -25,7 +25,7 @@ from services.recovery.core.situation import Situation
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.convert import key_to_proto
+from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync, ServerSettings
 from tests.support.eventually import eventually
@@ -177,7 +177,7 @@ def test_dead_replica_leaves_the_list_only_with_evidence(
     server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
     servers = snapshot(server, live("a", received=received), live("b", reading=LONG_DEAD))
     state = state_to_remember(Situation(servers, P, NOW, in_force("a", "b")), NOW, 7)
-    assert (state and [endpoint.host for endpoint in state.acknowledgers]) == expected
+    assert (state and [key_from_proto(endpoint).host for endpoint in state.acknowledgers]) == expected
 
 
 def test_position_of_mariadb_counts_after_the_restart_of_any_listed_server() -> None:
@@ -224,7 +224,7 @@ def test_wait_count_is_restored_unless_an_operator_lowered_it(
     policy = in_force(*listed, durability=durability)
     policy.remembered.wait_count = 2
     for name in listed:
-        policy.remembered.acknowledgers.add(host=name, port=3306)
+        policy.remembered.acknowledgers.append(f"{name}:3306")
     servers = primary(reading=READ, semi_sync=replace(WAITS, clients=2), uptime=uptime), live("a"), live("b")
     assert wait_counts(reconciled(policy, *servers)) == ([2] if is_restored else [])
     state = state_to_remember(Situation(snapshot(*servers), P, NOW, policy), NOW, 7) or policy.remembered

@@ -134,7 +134,7 @@ def test_fencers_are_asked_once_each_within_one_step(fencers: str, problem: str)
 def test_fencer_is_told_whom_to_fence_and_under_which_token() -> None:
     recovery = Recovery("r1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, fencing_token=7)
     event = event_to_proto(HookCall(FENCERS[0], HookFacts(recovery), "key-1"), term=3)
-    assert (event.point, event.failed.host, event.fencing_token, event.term) == (pb.HOOK_POINT_FENCE, P.host, 7, 3)
+    assert (event.point, event.instance, event.fencing_token, event.term) == (pb.HOOK_POINT_FENCE, str(P), 7, 3)
 
 
 async def test_plan_says_what_depends_on_the_fence() -> None:

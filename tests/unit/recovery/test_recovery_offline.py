@@ -61,7 +61,7 @@ def test_policy_and_kind_steer_the_plan(
 ) -> None:
     assert offline.main(["--failed", "p:3306", *arguments, str(written(tmp_path, policy=policy))]) == code
     told = json.loads(capsys.readouterr().out)
-    assert told.get("chosen", {}).get("host") == chosen
+    assert told["chosen"] == (f"{chosen}:3306" if chosen else "")
     assert told["refusal"] == (refusal or "PLAN_REFUSAL_UNSPECIFIED")
 
 
@@ -73,7 +73,7 @@ def test_rule_is_read_and_validity_need_not_be_written(tmp_path: Path, capsys: p
     file.write_text(json.dumps(content))
     assert offline.main(["--failed", "p", str(file)]) == 0
     told = json.loads(capsys.readouterr().out)
-    assert told["chosen"]["host"] == "c"
+    assert told["chosen"] == "c:3306"
 
 
 def broken(tmp_path: Path, old: str, new: str) -> Path:
@@ -99,7 +99,7 @@ WRONG = [
         id="contradiction",
     ),
     pytest.param('"server_id": 1,', '"server_id": "one",', "instances[2].server_id", id="number"),
-    pytest.param('"host": "a"', '"host": "a b"', "instances[0].endpoint.host", id="host"),
+    pytest.param('"endpoint": "a', '"endpoint": "a b', "instances[0].endpoint", id="host"),
     pytest.param('"instances": [', '"instances": [,', "invalid JSON", id="no json"),
 ]
 
@@ -140,7 +140,7 @@ async def test_command_line(tmp_path: Path, arguments: list[str], code: int, sai
     assert bool(done.out) is (code == 0)
     assert said in done.out
     if "json" in arguments:
-        assert json.loads(done.out)["chosen"] == {"host": "a", "port": 3306}
+        assert json.loads(done.out)["chosen"] == "a:3306"
 
 
 def told_of(tmp_path: Path, capsys: pytest.CaptureFixture[str], content: dict[str, Any], failed: str = "p") -> Any:
@@ -154,7 +154,7 @@ def told_of(tmp_path: Path, capsys: pytest.CaptureFixture[str], content: dict[st
 def sparse(name: str, last: int = 0, *, channel: dict[str, Any] | None = None, **facts: Any) -> dict[str, Any]:
     """Return a replica of `p` as somebody writes it who says only what matters."""
     executed = {"executed_gtid_set": gtids(last)} if last else {}
-    return {"endpoint": {"host": name}, "channels": [{"source": {"host": "p"}, **(channel or {})}], **executed, **facts}
+    return {"endpoint": name, "channels": [{"source": "p", **(channel or {})}], **executed, **facts}
 
 
 ANSWERS: dict[str, Any] = {"reading": {"last_check_valid": True}}
@@ -196,16 +196,16 @@ def test_what_goes_without_saying_need_not_be_written(
     chosen: str,
     followers: list[str],
 ) -> None:
-    told = told_of(tmp_path, capsys, {"instances": [{"endpoint": {"host": "p"}}, *replicas]})
-    assert told["chosen"]["host"] == chosen
-    assert [s["instance"]["host"] for s in told["steps"] if s["kind"] == "STEP_KIND_REPOINT"] == followers
+    told = told_of(tmp_path, capsys, {"instances": [{"endpoint": "p"}, *replicas]})
+    assert told["chosen"] == f"{chosen}:3306"
+    assert [s["instance"].removesuffix(":3306") for s in told["steps"] if s["kind"] == "STEP_KIND_REPOINT"] == followers
 
 
 def test_switchover_of_a_sparse_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "topology.json"
-    file.write_text(json.dumps({"instances": [{"endpoint": {"host": "p"}}, sparse("a", 90), sparse("b", 90)]}))
+    file.write_text(json.dumps({"instances": [{"endpoint": "p"}, sparse("a", 90), sparse("b", 90)]}))
     assert offline.main(["--failed", "p", "--kind", "switchover", "--target", "b", str(file)]) == 0
-    assert json.loads(capsys.readouterr().out)["chosen"]["host"] == "b"
+    assert json.loads(capsys.readouterr().out)["chosen"] == "b:3306"
 
 
 EXAMPLES = Path(__file__).parents[2] / "testdata" / "snapshots"
@@ -219,7 +219,7 @@ def test_examples_for_analysis_have_a_plan(
     capsys: pytest.CaptureFixture[str], example: str, failed: str, chosen: str
 ) -> None:
     assert offline.main(["--failed", failed, str(EXAMPLES / f"{example}.json")]) == 0
-    assert json.loads(capsys.readouterr().out)["chosen"]["host"] == chosen
+    assert json.loads(capsys.readouterr().out)["chosen"] == f"{chosen}:3306"
 
 
 def test_policy_may_have_the_names_of_orchestrator(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,6 @@ from typing import Any, Final
 import pytest
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2 as pb
-from primacy.topology.v1 import topology_pb2
 
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.server import RecoveryServicer
@@ -19,7 +18,7 @@ from tests.support.recovery.topologies import CLUSTER, P
 from tests.support.registry_items import policy_item, setting_item, written
 
 ADA: Final = written("ada", "careful", 9)
-P_ENDPOINT: Final = topology_pb2.Endpoint(host=P.host, port=P.port)
+P_ENDPOINT: Final = str(P)
 
 WHICH = [
     pytest.param({"all": True}, RecoverySelection(), id="all"),

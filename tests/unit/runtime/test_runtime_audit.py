@@ -190,7 +190,7 @@ def test_text_of_a_request_is_short_and_harmless_whatever_it_has() -> None:
     hostile = "\x1b[2J\u202e\"'\\\n" * 100_000
     request = registry.SetPoolRequest(name=hostile, owner=hostile, reason=hostile)
     for _ in range(10_000):
-        request.instances.add(host=hostile[:100], port=3306)
+        request.instances.append(hostile[:100])
     text = message_text(request)
     assert text.isprintable()
     assert len(text.encode()) < 2 * MAX_TEXT

@@ -23,7 +23,7 @@ from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
 from tests.support.other_user import NOBODY, needs_root, relay_of
 
-DB1, DB2 = servers.Endpoint(host="db1", port=3306), servers.Endpoint(host="db2")
+DB1, DB2 = "db1:3306", "db2"
 CLUSTERS = {"db1:3306": "shop1", "shop1": "shop1", "db9:3306": "billing", "billing": "billing"}
 
 
@@ -36,7 +36,7 @@ CLUSTERS = {"db1:3306": "shop1", "shop1": "shop1", "db9:3306": "billing", "billi
         ("recovery", policy_pb2.AcknowledgeRequest(cluster="shop1", all=True), set()),
         ("recovery", recovery_pb2.CancelRecoveryRequest(recovery_id="r"), set()),
         ("topology", topology_pb2.RepointRequest(instance=DB1, source=DB2), {"db1:3306", "db2:3306"}),
-        ("registry", registry_pb2.BeginDowntimeRequest(target=registry_pb2.Target(cluster_id="c")), {"c"}),
+        ("registry", registry_pb2.BeginDowntimeRequest(cluster_id="c"), {"c"}),
         ("registry", registry_pb2.SetPoolRequest(name="p", instances=[DB1]), set()),
         ("registry", registry_pb2.SetClusterNameRequest(cluster_id="c", alias="shop9"), set()),
     ],

@@ -6,7 +6,6 @@ import json
 
 import pytest
 from google.protobuf import json_format
-from primacy.topology.v1 import topology_pb2 as pb
 
 from services.ctl.output import json_line
 from services.shared.topology.convert import snapshot_to_proto
@@ -29,20 +28,20 @@ def test_names_are_those_of_the_proto_or_in_camel_case(original_names: bool) -> 
 
 
 def test_port_that_is_not_said_is_the_usual_one() -> None:
-    text = '{"instances": [{"endpoint": {"host": "a"}, "channels": [{"source": {"host": "p"}}]}]}'
+    text = '{"instances": [{"endpoint": "a", "channels": [{"source": "p"}]}]}'
     a = read_snapshot(text).snapshot.instances[InstanceKey("a", 3306)]
     assert a.sources == (InstanceKey("p", 3306),)
 
 
 @pytest.mark.parametrize("host", ["::1", "[::1]", "0:0:0:0:0:0:0:1", "::0001"])
 def test_an_address_is_the_same_in_every_spelling(host: str) -> None:
-    text = f'{{"instances": [{{"endpoint": {{"host": "{host}"}}, "channels": [{{"source": {{"host": "{host}"}}}}]}}]}}'
+    text = f'{{"instances": [{{"endpoint": {"{host}"}, "channels": [{{"source": {"{host}"}}}]}}]}}'
     ((key, found),) = read_snapshot(text).snapshot.instances.items()
     assert (str(key), found.sources) == ("[::1]:3306", (key,))
 
 
 def instance(rest: str) -> str:
-    return f'{{"instances": [\n{{"endpoint": {{"host": "a"}},\n{rest}}}]}}'
+    return f'{{"instances": [\n{{"endpoint": {"a"},\n{rest}}}]}}'
 
 
 @pytest.mark.parametrize(
@@ -65,8 +64,10 @@ def test_flavor_that_is_not_said_follows_from_the_rest(says: str, flavor: Flavor
 
 
 def test_further_member_is_read_as_its_message() -> None:
-    read = read_snapshot('{"instances": [],\n"more": {"host": "x"}}', {"more": pb.Endpoint, "absent": pb.Endpoint})
-    assert read.more == {"more": pb.Endpoint(host="x")}
+    read = read_snapshot(
+        '{"instances": [],\n"more": {"file": "x"}}', {"more": pb.BinlogPosition, "absent": pb.BinlogPosition}
+    )
+    assert read.more == {"more": pb.BinlogPosition(file="x")}
     assert str(read.error(("more", "host"), "is wrong")) == "line 2: more.host: is wrong"
 
 
@@ -88,38 +89,33 @@ WRONG = [
     pytest.param(instance('"promotion_rule": "BEST"'), f"{A}.promotion_rule", 3, "PROMOTION_RULE_MUST_NOT", id="enum"),
     pytest.param(
         instance('"channels": [{},\n{"source": {"host": "p",\n"port": "x"}}]'),
-        f"{A}.channels[1].source.port",
+        f"{A}.channels[1].source",
         5,
         "a number",
         id="nested",
     ),
-    pytest.param('{"instances": [\n{"version": "8.4.0"}]}', f"{A}.endpoint.host", 2, "is required", id="no endpoint"),
+    pytest.param('{"instances": [\n{"version": "8.4.0"}]}', f"{A}.endpoint", 2, "is not host:port", id="no endpoint"),
+    pytest.param('{"instances": [{"endpoint":\n"a:70000"}]}', f"{A}.endpoint", 2, "70000", id="port"),
     pytest.param(
-        '{"instances": [{"endpoint":\n{"host": "a", "port": 70000}}]}', f"{A}.endpoint.port", 2, "70000", id="port"
-    ),
-    pytest.param(
-        '{"instances": [{"endpoint": {"host": "a"}},\n{"endpoint": {"host": "a", "port": 3306}}]}',
+        '{"instances": [{"endpoint": "a"},\n{"endpoint": "a:3306"}]}',
         "instances[1].endpoint",
         2,
         "is already in instances[0]",
         id="twice",
     ),
     pytest.param(
-        '{"instances": [{"endpoint": {"host": "DB1."}},\n{"endpoint": {"host": "db1"}}]}',
+        '{"instances": [{"endpoint": "DB1."},\n{"endpoint": "db1"}]}',
         "instances[1].endpoint",
         2,
         "is already in instances[0]",
         id="twice in two spellings",
     ),
+    pytest.param('{"instances": [{"endpoint":\n"db 1"}]}', f"{A}.endpoint", 2, "is not host:port", id="host"),
     pytest.param(
-        '{"instances": [{"endpoint":\n{"host": "db1:3306"}}]}', f"{A}.endpoint.host", 2, "the port", id="port in host"
-    ),
-    pytest.param('{"instances": [{"endpoint":\n{"host": "db 1"}}]}', f"{A}.endpoint.host", 2, "not a host", id="host"),
-    pytest.param(
-        instance('"channels": [{"source": {"host": "db1/x"}}]'),
-        f"{A}.channels[0].source.host",
+        instance('"channels": [{"source": "db1/x"}]'),
+        f"{A}.channels[0].source",
         3,
-        "not a host",
+        "is not host:port",
         id="source",
     ),
     pytest.param(instance('"version": "1",\n"version": "2"'), "version", 4, "duplicate name", id="repeated name"),
@@ -131,7 +127,7 @@ WRONG = [
         id="gtid set",
     ),
     pytest.param(
-        instance('"flavor": "FLAVOR_MARIADB", "channels": [{"source": {"host": "p"},\n"receivedGtidSet": "x"}]'),
+        instance('"flavor": "FLAVOR_MARIADB", "channels": [{"source": "p",\n"receivedGtidSet": "x"}]'),
         f"{A}.channels[0].received_gtid_set",
         4,
         "GTID set of mariadb",
@@ -156,9 +152,9 @@ def test_every_value_has_its_line() -> None:
     }  # fmt: skip
 
 
-@pytest.mark.parametrize("source", ["null", "{}", '{"host": ""}', '{"host": "_"}', '{"host": "//db1", "port": 3306}'])
+@pytest.mark.parametrize("source", ["null", "{}", '""', '"_"', '"//db1:3306"'])
 def test_channel_without_a_source_leads_nowhere(source: str) -> None:
     """Reset, or detached: such an instance replicates from nobody."""
-    read = read_snapshot(instance(f'"channels": [{{"source": {source}}}, {{"source": {{"host": "p"}}}}]'))
+    read = read_snapshot(instance(f'"channels": [{{"source": {source}}}, {{"source": {"p"}}}]'))
     (found,) = read.snapshot.instances.values()
     assert [channel.source.host for channel in found.channels] == ["p"]

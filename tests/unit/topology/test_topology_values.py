@@ -134,8 +134,8 @@ def test_every_spelling_of_a_host_is_one_key(text: str) -> None:
     key = InstanceKey("db1.example", 33)
     host = text.partition(":")[0]
     assert InstanceKey.parse(text) == key
-    assert key_from_request(pb.Endpoint(host=host, port=33), "failed") == key
-    assert key_from_proto(pb.Endpoint(host=host, port=33)) == key
+    assert key_from_request(f"{host}:33", "failed") == key
+    assert key_from_proto(f"{host}:33") == key
 
 
 @given(st.integers(1, 65535), st.sampled_from(["db1", "10.0.0.1", "::1", "fe80::1"]))
@@ -147,14 +147,14 @@ def test_key_survives_its_own_text(port: int, host: str) -> None:
 @pytest.mark.parametrize(
     ("endpoint", "field"),
     [
-        pytest.param(pb.Endpoint(port=1), "failed.host", id="no host"),
-        pytest.param(pb.Endpoint(host="a b"), "failed.host", id="white space"),
-        pytest.param(pb.Endpoint(host="."), "failed.host", id="nothing but the final dot"),
-        pytest.param(pb.Endpoint(host="x" * 256), "failed.host", id="too long"),
-        pytest.param(pb.Endpoint(host="a", port=65536), "failed.port", id="port out of range"),
+        pytest.param(":1", "failed", id="no host"),
+        pytest.param("a b", "failed", id="white space"),
+        pytest.param(".", "failed", id="nothing but the final dot"),
+        pytest.param(f"{'x' * 256}", "failed", id="too long"),
+        pytest.param("a:65536", "failed", id="port out of range"),
     ],
 )
-def test_malformed_endpoint_names_its_field(endpoint: pb.Endpoint, field: str) -> None:
+def test_malformed_endpoint_names_its_field(endpoint: str, field: str) -> None:
     with pytest.raises(InvalidField) as refused:
         key_from_request(endpoint, "failed")
     assert refused.value.field == field

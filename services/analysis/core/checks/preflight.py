@@ -9,8 +9,8 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 
 from services.analysis.core.checks.catalogue import CATALOGUE
 from services.analysis.core.checks.model import ClusterReading, Fault, Problem, Subject, Undecided, Verdict
-from services.analysis.core.model import endpoint_of
 from services.analysis.core.view import ClusterView
+from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 
 RULES: Final = tuple(problem for problem in CATALOGUE if problem.impact)
@@ -20,8 +20,8 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
     """Return the report for a cluster: by impact, then by endpoint, then in the order of the catalogue."""
     subjects = {server.key: Subject.of(server, cluster) for server in cluster.servers}
     response = pb.PreflightResponse(
-        read=map(endpoint_of, subjects),
-        unread=[endpoint_of(key) for key in view.instances if key not in subjects],
+        read=map(str, subjects),
+        unread=[str(key) for key in view.instances if key not in subjects],
         check_count=len(RULES),
     )
     for problem in RULES:
@@ -30,7 +30,7 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
                 case Fault():
                     response.advice.add(
                         severity=verdict.severity or problem.impact,
-                        endpoint=endpoint_of(key),
+                        instance=str(key),
                         check=problem.code,
                         problem=verdict.problem,
                         reason=problem.effect,
@@ -38,9 +38,7 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
                         remedy=verdict.remedy,
                     )
                 case Undecided(why):
-                    response.undecided.add(
-                        severity=problem.impact, endpoint=endpoint_of(key), check=problem.code, reason=why
-                    )
+                    response.undecided.add(severity=problem.impact, instance=str(key), check=problem.code, reason=why)
                 case None:
                     pass
     response.advice.sort(key=_worst_first)
@@ -58,5 +56,5 @@ def _verdicts(
         yield key, problem.judge(subject)
 
 
-def _worst_first(entry: pb.Advice | pb.UndecidedCheck) -> tuple[int, str, int]:
-    return -entry.severity, entry.endpoint.host, entry.endpoint.port
+def _worst_first(entry: pb.Advice | pb.UndecidedCheck) -> tuple[int, InstanceKey]:
+    return -entry.severity, key_from_proto(entry.instance)

@@ -168,7 +168,7 @@ def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | 
 def _problem(policy: pb.Policy) -> tuple[str, str] | None:
     """Return the field that contradicts another one of the same policy, and why."""
     has_bound, has_observers = policy.HasField("max_lost_transactions"), policy.HasField("min_observers")
-    if policy.HasField("instance") and values_of(policy).keys() - {"mode"}:
+    if policy.instance and values_of(policy).keys() - {"mode"}:
         return "scope", "the policy of an instance has only a mode; set the rest for its cluster"
     if (policy.loss_rule == pb.Policy.LOSS_RULE_BOUNDED) != has_bound:
         return "max_lost_transactions", "belongs to the loss rule `bounded`, which requires it"

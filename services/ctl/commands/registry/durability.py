@@ -32,7 +32,7 @@ async def plan_durability(session: CommandSession, policy: registry_pb2.Policy) 
     lookup = primary_pb2.GetPrimaryRequest(cluster=policy.cluster_id, allow_stale=True)
     primary = (await session.suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, lookup))).primary
     request = recovery_pb2.PlanRequest(
-        failed=primary.endpoint, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=policy.durability
+        instance=primary.endpoint, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=policy.durability
     )
     return (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
 

@@ -160,7 +160,7 @@ async def list_tags(
     """List tags of one instance or of all."""
     name, valued, value = tag.partition("=")
     request = pb.ListTagsRequest(
-        instance=parse_endpoint(instance) if instance else None, name=name, value=value if valued else None
+        instance=parse_endpoint(instance) if instance else "", name=name, value=value if valued else None
     )
     await show_list(session, lambda stub: stub.ListTags, request, fresh=fresh)
 

@@ -186,6 +186,6 @@ async def show_effective(
     """Show the effective policy of a scope with the source of each field, and the global switch and brake."""
     request = policy_pb2.GetPolicyRequest(cluster="" if scope == "fleet" or names_instance(scope) else scope)
     if names_instance(scope):
-        request.instance.CopyFrom(parse_endpoint(scope))
+        request.instance = parse_endpoint(scope)
     standing = await session.suite.first(RECOVERY.call(lambda stub: stub.GetPolicy, request))
     session.show(lambda: standing_lines(standing), standing)

@@ -130,12 +130,12 @@ async def show_list(
 async def set_subject(suite: Suite, request: Any, subject: str) -> None:
     """Complete a request with the instance (`host:port`) or cluster that the user named, or raise `CtlError`."""
     known = request.DESCRIPTOR.fields_by_name
-    if "cluster_id" in known:
+    if "cluster_id" in known and "instance" not in known:
         request.cluster_id = await _resolve_cluster(suite, subject)
         return
-    scope = request.policy if "policy" in known else request.target
+    scope = request.policy if "policy" in known else request
     if names_instance(subject):
-        scope.instance.CopyFrom(parse_endpoint(subject))
+        scope.instance = parse_endpoint(subject)
     elif "policy" in known and subject == "fleet":
         scope.fleet = True
     else:
@@ -149,7 +149,7 @@ async def _resolve_cluster(suite: Suite, text: str) -> str:
     except ValueError:
         pass
     if names_instance(text):
-        lookup = discovery_pb2.GetInstanceRequest(endpoint=parse_endpoint(text))
+        lookup = discovery_pb2.GetInstanceRequest(instance=parse_endpoint(text))
         return (await suite.first(DISCOVERY.call(lambda stub: stub.GetInstance, lookup))).instance.cluster_id
     by_alias = pb.ListClusterNamesRequest(alias=text)
     named = await suite.first(REGISTRY.call(lambda stub: stub.ListClusterNames, by_alias))

@@ -4,7 +4,7 @@ import { call, stream } from './api.js';
 import { h } from './dom.js';
 import { asWords, clusterId, fleet, get, sentence, shorten } from './fleet.js';
 import { candidates, lossNotice, stepList } from './plan.js';
-import { duration, endpoint, facts, href, mark, parsed, span } from './show.js';
+import { duration, facts, href, mark, span } from './show.js';
 import { update } from './updates.js';
 
 /** What the dialog shows; null = it is closed. */
@@ -15,8 +15,8 @@ const operator = () => fleet.caller?.name ?? '';
 
 const clusterOf = (name) => get('server', name)?.cluster;
 
-/** Return a server or a cluster as the target of a request. */
-export const targetOf = (name) => (/:\d+$/.test(name) ? { instance: parsed(name) } : { clusterId: clusterId(name) });
+/** Return a server or a cluster as the scope of a request. */
+export const scopeOf = (name) => (/:\d+$/.test(name) ? { instance: name } : { clusterId: clusterId(name) });
 
 async function begin(action) {
   current = { ...action, phase: action.plan ? 'planning' : 'planned', id: crypto.randomUUID?.() ?? uuid() };
@@ -170,9 +170,9 @@ function fromRecoveryPlan({ plan }) {
     candidates: plan.candidates,
     loss: !code && loss,
     facts: [
-      ['New primary', shorten(endpoint(chosen))],
+      ['New primary', shorten(chosen)],
       ['No writes for', estimatedTime && `about ${span(duration(estimatedTime))}`],
-      ['Will not follow', lostReplicas?.map(endpoint).join(', ')],
+      ['Will not follow', lostReplicas?.join(', ')],
     ],
   };
 }
@@ -181,7 +181,7 @@ const fromChange = ({ change }) => ({
   refusal: change.refusal,
   reason: change.refusalReason,
   steps: change.steps,
-  notes: [...(change.notes ?? []), ...(change.leftOut ?? []).map((each) => `${endpoint(each.instance)} stays as it is: ${each.reason}`)],
+  notes: [...(change.notes ?? []), ...(change.leftOut ?? []).map((each) => `${each.instance} stays as it is: ${each.reason}`)],
 });
 
 const recovery = (method, title, verb, request, more = {}) =>
@@ -191,23 +191,23 @@ const recovery = (method, title, verb, request, more = {}) =>
     isRecorded: true,
     cluster: clusterId(request.cluster),
     plan: async (expected) => fromRecoveryPlan(await call(method, { ...request, ...expected, validate_only: true })),
-    run: (given, _, { chosen }) => call(method, { ...request, ...given, expected_target: chosen, requested_by: operator() }),
+    run: (given, _, { chosen }) => call(method, { ...request, ...given, expected_target: chosen, owner: operator() }),
     ...more,
   });
 
 export const switchover = (cluster, alias, target) =>
   recovery('RecoveryService/StartSwitchover', target ? `Make ${target} the primary of ${alias}` : `Switchover of ${alias}`, 'Start the switchover', {
     cluster,
-    ...(target ? { target: parsed(target) } : { choose_target: true }),
+    ...(target ? { target } : { choose_target: true }),
   });
 
 export const failover = (cluster, alias, target) =>
-  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, target: target && parsed(target) }, {
+  recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, target }, {
     isRisky: true,
     text: 'It ignores downtimes and anti-flapping. If the primary is healthy, use a switchover: that loses nothing.',
   });
 
-const planFailure = async (name) => fromRecoveryPlan(await call('RecoveryService/Plan', { failed: parsed(name) }));
+const planFailure = async (name) => fromRecoveryPlan(await call('RecoveryService/Plan', { instance: name }));
 
 export const showPlan = (name) => begin({ title: `Plan of a failover of ${name}`, plan: () => planFailure(name) });
 
@@ -221,7 +221,7 @@ export const recover = (name) =>
     isRisky: true,
     // `Plan` assumes that the server is dead; one that responds gets another recovery.
     plan: get('server', name)?.down && (() => planFailure(name)),
-    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRecovery', { request_id, expected_epoch, failed: parsed(name), requested_by: operator() }),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRecovery', { request_id, expected_epoch, instance: name, owner: operator() }),
   });
 
 export function acknowledge(which) {
@@ -240,8 +240,8 @@ export const rejoin = (name) =>
     verb: 'Rejoin',
     cluster: clusterOf(name),
     isRecorded: true,
-    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { failed: parsed(name), kind: 'RECOVERY_KIND_REJOIN' })),
-    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: parsed(name), requested_by: operator() }),
+    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { instance: name, kind: 'RECOVERY_KIND_REJOIN' })),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRejoin', { request_id, expected_epoch, instance: name, owner: operator() }),
   });
 
 export const rebuild = (name) =>
@@ -251,8 +251,8 @@ export const rebuild = (name) =>
     isRisky: true,
     cluster: clusterOf(name),
     isRecorded: true,
-    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { failed: parsed(name), kind: 'RECOVERY_KIND_REBUILD' })),
-    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRebuild', { request_id, expected_epoch, instance: parsed(name), requested_by: operator() }),
+    plan: async () => fromRecoveryPlan(await call('RecoveryService/Plan', { instance: name, kind: 'RECOVERY_KIND_REBUILD' })),
+    run: ({ request_id, expected_epoch }) => call('RecoveryService/StartRebuild', { request_id, expected_epoch, instance: name, owner: operator() }),
   });
 
 const change = (method, title, verb, request, more = {}) =>
@@ -260,42 +260,42 @@ const change = (method, title, verb, request, more = {}) =>
     title,
     verb,
     isRecorded: true,
-    cluster: clusterOf(endpoint(request.instance)),
+    cluster: clusterOf(request.instance),
     plan: async (expected) => fromChange(await call(`TopologyService/${method}`, { ...request, ...expected, validate_only: true })),
-    run: (given) => call(`TopologyService/${method}`, { ...request, ...given, requested_by: operator() }),
+    run: (given) => call(`TopologyService/${method}`, { ...request, ...given, owner: operator() }),
     ...more,
   });
 
 export const relocate = (name, target) =>
-  change('Relocate', `Move ${name} below ${target}`, 'Move it', { instance: parsed(name), below: parsed(target) });
+  change('Relocate', `Move ${name} below ${target}`, 'Move it', { instance: name, source: target });
 
-export const detach = (name) => change('Detach', `Detach ${name} from its source`, 'Detach it', { instance: parsed(name) });
+export const detach = (name) => change('Detach', `Detach ${name} from its source`, 'Detach it', { instance: name });
 
-export const reattach = (name) => change('Reattach', `Attach ${name} to its source again`, 'Attach it', { instance: parsed(name) });
+export const reattach = (name) => change('Reattach', `Attach ${name} to its source again`, 'Attach it', { instance: name });
 
 export const setReadOnly = (name, value) =>
-  change('SetReadOnly', `Make ${name} ${value ? 'read-only' : 'writable'}`, value ? 'Make it read-only' : 'Make it writable', { instance: parsed(name), read_only: value }, { isRisky: true });
+  change('SetReadOnly', `Make ${name} ${value ? 'read-only' : 'writable'}`, value ? 'Make it read-only' : 'Make it writable', { instance: name, read_only: value }, { isRisky: true });
 
 export const startReplication = (name) =>
-  change('StartReplication', `Start replication of ${name}`, 'Start it', { instance: parsed(name) });
+  change('StartReplication', `Start replication of ${name}`, 'Start it', { instance: name });
 
 export const stopReplication = (name) =>
-  change('StopReplication', `Stop replication of ${name}`, 'Stop it', { instance: parsed(name) });
+  change('StopReplication', `Stop replication of ${name}`, 'Stop it', { instance: name });
 
-export const restartReplication = (name) => change('RestartReplication', `Restart replication of ${name}`, 'Restart it', { instance: parsed(name) });
+export const restartReplication = (name) => change('RestartReplication', `Restart replication of ${name}`, 'Restart it', { instance: name });
 
-export const repoint = (name) => change('Repoint', `Point ${name} at its source again`, 'Re-point it', { instance: parsed(name) });
+export const repoint = (name) => change('Repoint', `Point ${name} at its source again`, 'Re-point it', { instance: name });
 
-export const enableGtid = (name) => change('EnableGtid', `Enable GTID positioning on ${name}`, 'Enable it', { instance: parsed(name) });
+export const enableGtid = (name) => change('EnableGtid', `Enable GTID positioning on ${name}`, 'Enable it', { instance: name });
 
 export const setSemiSync = (name, side, value) =>
-  change('SetSemiSync', `Switch semi-sync ${value} for ${name} as a ${side}`, `Switch it ${value}`, { instance: parsed(name), [`${side}_side`]: value === 'on' });
+  change('SetSemiSync', `Switch semi-sync ${value} for ${name} as a ${side}`, `Switch it ${value}`, { instance: name, [`${side}_side`]: value === 'on' });
 
 const DATA_DIFFERS = { isRisky: true, text: 'This only makes the GTID sets equal. The data may still differ: compare it.' };
 
-export const skipTransaction = (name) => change('SkipTransaction', `Skip the failed transaction on ${name}`, 'Skip it', { instance: parsed(name) }, DATA_DIFFERS);
+export const skipTransaction = (name) => change('SkipTransaction', `Skip the failed transaction on ${name}`, 'Skip it', { instance: name }, DATA_DIFFERS);
 
-export const injectEmpty = (name) => change('InjectEmpty', `Inject the errant GTIDs of ${name} on the primary`, 'Inject them', { instance: parsed(name) }, DATA_DIFFERS);
+export const injectEmpty = (name) => change('InjectEmpty', `Inject the errant GTIDs of ${name} on the primary`, 'Inject them', { instance: name }, DATA_DIFFERS);
 
 export const discover = (name) =>
   begin({
@@ -303,7 +303,7 @@ export const discover = (name) =>
     text: `primacy will log in to ${name} with its MySQL accounts. Continue only if this server is yours.`,
     verb: 'Discover it',
     isRisky: true,
-    run: () => call('DiscoveryService/Discover', { endpoint: parsed(name) }),
+    run: () => call('DiscoveryService/Discover', { instance: name }),
   });
 
 export const forget = (name) =>
@@ -312,7 +312,7 @@ export const forget = (name) =>
     text: 'It is no longer monitored. The server itself is not changed.',
     verb: 'Forget it',
     isRisky: true,
-    run: () => call('DiscoveryService/Forget', { endpoint: parsed(name) }),
+    run: () => call('DiscoveryService/Forget', { instance: name }),
   });
 
 export const deleteServerKey = (name) =>
@@ -321,19 +321,19 @@ export const deleteServerKey = (name) =>
     text: 'The server at this address then gets the password of recovery. Continue only if you know why its key has changed.',
     verb: 'Delete it',
     isRisky: true,
-    run: (given) => call('RegistryService/DeleteServerKey', { ...given, owner: operator(), instance: parsed(name) }),
+    run: (given) => call('RegistryService/DeleteServerKey', { ...given, owner: operator(), instance: name }),
   });
 
 export const endMaintenance = (name) =>
   begin({
     title: `End the maintenance of ${name}`,
     verb: 'End it',
-    run: (given) => call('RegistryService/EndMaintenance', { ...given, owner: operator(), target: targetOf(name) }),
+    run: (given) => call('RegistryService/EndMaintenance', { ...given, owner: operator(), ...scopeOf(name) }),
   });
 
 /** Return the stored policy of a scope; only the scope if it has none. */
 async function policyOf(scope) {
-  const key = (policy) => policy.fleet || policy.clusterId || endpoint(policy.instance);
+  const key = (policy) => policy.fleet || policy.clusterId || policy.instance;
   let page = {};
   do {
     page = await call('RegistryService/ListPolicies', { consistency: 'READ_CONSISTENCY_LINEARIZABLE', page_size: 1_000, page_token: page.nextPageToken });
@@ -349,7 +349,7 @@ export const setMode = (name, mode) =>
     text: 'Its other fields are kept.',
     verb: 'Set it',
     run: async (given) => {
-      const { written, expireTime, ...fields } = await policyOf(name === 'fleet' ? { fleet: true } : targetOf(name));
+      const { written, expireTime, ...fields } = await policyOf(name === 'fleet' ? { fleet: true } : scopeOf(name));
       if (expireTime) throw new Error('This policy expires as a whole. Replace it with primacy policy set --replace.');
       return call('RegistryService/SetPolicy', { ...given, owner: operator(), policy: { ...fields, mode: `MODE_${mode.toUpperCase()}` } });
     },
@@ -365,14 +365,14 @@ export const beginDowntime = (name) =>
       h('input', { id: 'hours', name: 'hours', type: 'number', min: 0.25, max: 8760, step: 0.25, required: true, initial: 2 }),
     ],
     run: (given, { hours }) =>
-      call('RegistryService/BeginDowntime', { ...given, owner: operator(), target: targetOf(name), duration: `${Math.round(hours * 3_600)}s` }),
+      call('RegistryService/BeginDowntime', { ...given, owner: operator(), ...scopeOf(name), duration: `${Math.round(hours * 3_600)}s` }),
   });
 
 export const endDowntime = (name) =>
   begin({
     title: `End the downtime of ${name}`,
     verb: 'End it',
-    run: (given) => call('RegistryService/EndDowntime', { ...given, owner: operator(), target: targetOf(name) }),
+    run: (given) => call('RegistryService/EndDowntime', { ...given, owner: operator(), ...scopeOf(name) }),
   });
 
 export const switchRecoveries = (value) =>
@@ -390,7 +390,7 @@ export const cancel = (id, title) =>
     text: 'Everything that was changed is rolled back. This is possible until a new primary is promoted.',
     verb: 'Cancel the recovery',
     isRisky: true,
-    run: ({ reason }) => call('RecoveryService/CancelRecovery', { recovery_id: id, reason, requested_by: operator() }),
+    run: ({ reason }) => call('RecoveryService/CancelRecovery', { recovery_id: id, reason, owner: operator() }),
   });
 
 export function acknowledgeRewind(name) {
@@ -398,6 +398,6 @@ export function acknowledgeRewind(name) {
     title: `Acknowledge the rewind of ${name}`,
     text: 'Compare the data first: positions no longer show which servers have other rows.',
     verb: 'Acknowledge',
-    run: ({ reason }) => call('DiscoveryService/AcknowledgeRewind', { endpoint: parsed(name), owner: operator(), reason }),
+    run: ({ reason }) => call('DiscoveryService/AcknowledgeRewind', { instance: name, owner: operator(), reason }),
   });
 }

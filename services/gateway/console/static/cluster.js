@@ -8,7 +8,7 @@ import { metConditions, problem, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
 import { recoveryLine } from './recoveries.js';
 import { remedy } from './remedies.js';
-import { ago, duration, endpoint, facts, href, longName, mark, parsed, plural, span, STATES } from './show.js';
+import { ago, duration, facts, href, longName, mark, plural, span, STATES } from './show.js';
 import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
 
@@ -237,7 +237,7 @@ function rehearsal({ health, primary, running, loss: outlook }) {
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
-    candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(endpoint(candidate))), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
+    candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(candidate)), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
     lossNotice(loss),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
   );
@@ -249,8 +249,8 @@ const past = (recoveries) =>
 function panel(id, cluster, name, servers) {
   const server = servers.get(name);
   const age = Math.floor(Date.now() / 5_000);
-  const { value } = answerTo(`server ${name}`, age, () => call('DiscoveryService/GetInstance', { endpoint: parsed(name) }));
-  const events = answerTo(`history ${name}`, version(servers), () => call('DiscoveryService/ListHistory', { endpoint: parsed(name), page_size: 10 })).value?.events;
+  const { value } = answerTo(`server ${name}`, age, () => call('DiscoveryService/GetInstance', { instance: name }));
+  const events = answerTo(`history ${name}`, version(servers), () => call('DiscoveryService/ListHistory', { instance: name, page_size: 10 })).value?.events;
   return h(
     'aside',
     { class: 'panel', 'aria-label': name },
@@ -304,7 +304,7 @@ function factsOf(instance) {
     ['Problem', reading.error],
     ['Read-only', instance.superReadOnly ? 'for every account' : instance.readOnly ? 'yes' : 'no'],
     ...channels.flatMap((channel) => [
-      ['Source', endpoint(channel.source)],
+      ['Source', channel.source],
       ['Receiver, applier', [channel.ioState, channel.sqlState].map((each) => (each ?? 'unknown').replace('THREAD_STATE_', '').toLowerCase()).join(', ')],
       ['Lag', channel.lag ? span(duration(channel.lag)) : 'unknown'],
       ['Error', channel.ioError || channel.sqlError],

@@ -5,7 +5,7 @@ import { call } from './api.js';
 import { h } from './dom.js';
 import { asWords, fleet } from './fleet.js';
 import { metConditions, unmetConditions } from './health.js';
-import { ago, duration, endpoint, facts, mark, span } from './show.js';
+import { ago, duration, facts, mark, span } from './show.js';
 import { answerTo } from './updates.js';
 
 const SILENT_MS = 1_000;
@@ -80,7 +80,7 @@ const policyTable = (policies) =>
     table(
       ['Scope', 'Mode', 'Loss', 'Set by', 'Reason'],
       policies.map((each) => [
-        each.fleet ? 'whole fleet' : each.clusterId || endpoint(each.instance),
+        each.fleet ? 'whole fleet' : each.clusterId || each.instance,
         word(each.mode, 'MODE_'),
         word(each.lossRule, 'LOSS_RULE_'),
         each.written?.owner,

@@ -2,7 +2,7 @@
 
 import { h } from './dom.js';
 import { asWords, shorten } from './fleet.js';
-import { duration, endpoint, mark, plural, prose, span } from './show.js';
+import { duration, mark, plural, prose, span } from './show.js';
 
 const STEP_MARKS = {
   STATE_DONE: ['good', 'done'],
@@ -38,7 +38,7 @@ const isFenceOfDead = (step, record) =>
   step.kind === 'STEP_KIND_FENCE' &&
   step.state === 'STATE_FAILED' &&
   !record.error &&
-  endpoint(step.instance) === endpoint(record.failed) &&
+  step.instance === record.instance &&
   (record.kind?.includes('_DEAD_') || record.steps?.some(({ kind }) => kind === 'STEP_KIND_LOCK_OUT'));
 
 /** Return steps with their statements: planned ones, or those of a recovery with their results. */
@@ -59,7 +59,7 @@ export const stepList = (steps, record = {}) =>
           'div',
           null,
           h('b', null, step.purpose ? asWords(name === 'undo' ? `undo: ${step.purpose}` : step.purpose) : (STEP_WORDS[name] ?? asWords(name))),
-          step.instance && h('span', { class: 'at' }, shorten(endpoint(step.instance))),
+          step.instance && h('span', { class: 'at' }, shorten(step.instance)),
           step.subject && h('span', { class: 'at' }, step.subject),
           step.elapsed && h('span', { class: 'elapsed' }, span(duration(step.elapsed))),
           step.statements?.length ? h('code', null, step.statements.join(';\n')) : null,
@@ -88,5 +88,5 @@ export const candidates = (found) =>
     'details',
     null,
     h('summary', null, `Why: ${plural(found.length, 'candidate')}`),
-    h('ul', { class: 'candidates' }, found.map((each) => h('li', { key: endpoint(each.instance) }, mark(...VERDICTS[each.verdict]), h('b', null, shorten(endpoint(each.instance))), ' ', shorten(each.reason)))),
+    h('ul', { class: 'candidates' }, found.map((each) => h('li', { key: each.instance }, mark(...VERDICTS[each.verdict]), h('b', null, shorten(each.instance)), ' ', shorten(each.reason)))),
   );

@@ -7,7 +7,7 @@ import { all, asWords, fleet, get, sentence, shorten } from './fleet.js';
 import { problem } from './health.js';
 import { candidates, lossNotice, stepList } from './plan.js';
 import { remedy } from './remedies.js';
-import { ago, dayText, duration, endpoint, facts, href, mark, prose, span, timeText, unbroken } from './show.js';
+import { ago, dayText, duration, facts, href, mark, prose, span, timeText, unbroken } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const STEP = 100;
@@ -77,7 +77,7 @@ function attempts() {
 
 function attemptLine({ cluster, instance, what, by, reason, beginTime, endTime }) {
   const isRequest = by !== 'automatic';
-  const name = endpoint(instance) || (get('cluster', cluster)?.alias ?? cluster);
+  const name = instance || (get('cluster', cluster)?.alias ?? cluster);
   return h(
     'li',
     { key: beginTime + what + name },
@@ -131,7 +131,7 @@ export function recoveryView(id) {
   );
   const recovery = value?.recovery;
   if (!recovery) return h('p', { class: 'empty' }, error ? error.message : 'Loading …');
-  const shown = row ?? { kind: recovery.kind.replace('RECOVERY_KIND_', '').toLowerCase(), failed: endpoint(recovery.failed), successor: endpoint(recovery.successor), state: recovery.state.replace('STATE_', '').toLowerCase() };
+  const shown = row ?? { kind: recovery.kind.replace('RECOVERY_KIND_', '').toLowerCase(), failed: recovery.instance, successor: recovery.successor, state: recovery.state.replace('STATE_', '').toLowerCase() };
   const [state, word] = stateOf(shown);
   const reason = recovery.terms?.reason || recovery.change?.reason;
   return [
@@ -151,7 +151,7 @@ export function recoveryView(id) {
       ['New primary after', shown.takeover !== undefined && `${span(shown.takeover)}, from the first suspicion`],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
       ['Reason', reason],
-      ['Do not follow', recovery.lostReplicas?.map(endpoint).join(', ')],
+      ['Do not follow', recovery.lostReplicas?.join(', ')],
       ['Run by', recovery.node],
       ['Epoch', Number(recovery.epoch) > 0 && recovery.epoch],
       ['Trace', traceOf(recovery)],

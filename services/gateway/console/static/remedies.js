@@ -28,7 +28,7 @@ const commands = (cluster, failed) => [
   [`acknowledge --cluster ${NAME}`, (name) => ['Acknowledge the recoveries', () => actions.acknowledge({ cluster: name })]],
   ['acknowledge ([0-9a-f-]{36})', (id) => ['Acknowledge the recovery', () => actions.acknowledge({ recovery_id: id })]],
   onServer('acknowledge --rewind', 'Acknowledge the rewind of', actions.acknowledgeRewind),
-  onServer('acknowledge', 'Acknowledge the recoveries of', (name) => actions.acknowledge(actions.targetOf(name))),
+  onServer('acknowledge', 'Acknowledge the recoveries of', (name) => actions.acknowledge(actions.scopeOf(name))),
   ['cancel ([0-9a-f-]{36})', (id) => ['Cancel the recovery', () => actions.cancel(id, id)]],
   [
     `(failover|switchover)(?: ${NAME})?(?: --to ${SERVER}| --choose)?`,

@@ -53,16 +53,6 @@ const day = new Intl.DateTimeFormat('en-GB', { weekday: 'long', day: 'numeric', 
 export const timeText = (moment) => clock.format(moment);
 export const dayText = (moment) => day.format(moment);
 
-/** Return an endpoint of protobuf's JSON as `host:port`. */
-export const endpoint = (value) =>
-  value ? `${value.host.includes(':') ? `[${value.host}]` : value.host}:${value.port}` : '';
-
-/** Return `host:port` as an endpoint of a request. */
-export function parsed(text) {
-  const colon = text.lastIndexOf(':');
-  return { host: text.slice(0, colon).replace(/^\[|\]$/g, ''), port: Number(text.slice(colon + 1)) };
-}
-
 const TAIL = 9;
 const SHORT = 22;
 

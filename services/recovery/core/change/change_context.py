@@ -129,7 +129,7 @@ class ChangeContext:
             steps=numbered(steps),
             left_out=tuple(left_out),
             notes=tuple(notes),
-            requested_by=self.request.requested_by,
+            owner=self.request.owner,
             reason=self.request.reason,
         )
 

@@ -50,7 +50,7 @@ def problem(
         remedy=remedy,
     )
     if instance is not None:
-        condition.instance.host, condition.instance.port = instance.host, instance.port
+        condition.instance = str(instance)
     return condition
 
 

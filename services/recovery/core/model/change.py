@@ -115,7 +115,7 @@ class ChangeRequest:
     whole_session: bool = False
     expected_epoch: int | None = None
     request_id: str = ""
-    requested_by: str = ""
+    owner: str = ""
     reason: str = ""
 
 
@@ -132,7 +132,7 @@ class ChangePlan:
     refusal_reason: str = ""
     left_out: tuple[LeftOut, ...] = ()
     notes: tuple[str, ...] = ()
-    requested_by: str = ""
+    owner: str = ""
     reason: str = ""
 
     @property

@@ -47,6 +47,7 @@ from services.recovery.ports import CallHook
 from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import transport_message
+from services.shared.topology.convert import key_to_proto
 
 _OURS: Final = "PRIMACY_"
 
@@ -71,7 +72,9 @@ def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
         cluster_id=recovery.cluster_id,
         cluster_alias=recovery.cluster_alias,
         cluster_domain=facts.cluster_domain,
-        failed=recovery.failed,
+        instance=recovery.instance,
+        successor=recovery.successor,
+        donor=key_to_proto(facts.donor),
         replicas=keys_to_proto(facts.replicas),
         downtimed=facts.downtimed,
         automatic=facts.automatic,
@@ -81,12 +84,8 @@ def event_to_proto(call: HookCall, term: int) -> pb.HookEvent:
         epoch=recovery.epoch,
         error=recovery.error,
     )
-    if recovery.HasField("successor"):
-        event.successor.CopyFrom(recovery.successor)
     if recovery.HasField("promotion_position"):
         event.successor_position.CopyFrom(recovery.promotion_position.successor)
-    if facts.donor is not None:
-        event.donor.host, event.donor.port = facts.donor.host, facts.donor.port
     if recovery.HasField("loss"):
         event.loss.CopyFrom(recovery.loss)
     return event

@@ -215,7 +215,7 @@ def _begin_of(condition: Condition) -> datetime:
 
 
 def _server_of(condition: Condition) -> str:
-    return str(InstanceKey(condition.instance.host, condition.instance.port)) if condition.HasField("instance") else ""
+    return condition.instance
 
 
 def example(now: datetime) -> Notification:

@@ -76,7 +76,7 @@ def test_message_has_what_the_log_adds(script: Script) -> None:
     assert isinstance(held, Item)
     written = pb.Written(owner="ops", reason="because", log_index=1, write_time=Timestamp(seconds=1_000))
     assert held.message.maintenance == pb.Maintenance(
-        target=pb.Target(instance=endpoint("db1:3306")),
+        instance=endpoint("db1:3306"),
         maintenance_id=1,
         begin_time=Timestamp(seconds=1_000),
         end_time=Timestamp(seconds=1_000, nanos=500_000_000),

@@ -18,9 +18,8 @@ from tests.support.machine_script import Script
 
 ORIGIN: dict[str, Any] = {"request_id": "0b8e4d3a-0000-4000-8000-0000000000aa", "owner": "ada", "reason": "why"}
 CLUSTER = "0b8e4d3a-0000-4000-8000-0000000000cc"
-DB1 = topology_pb2.Endpoint(host="DB1.")
+DB1 = "DB1."
 """`db1:3306`, spelt another way."""
-AT_DB1, AT_CLUSTER = pb.Target(instance=DB1), pb.Target(cluster_id=CLUSTER.upper())
 PREFER = topology_pb2.PROMOTION_RULE_PREFER
 ACT, LOSSLESS = pb.Policy.MODE_ACT, pb.Policy.LOSS_RULE_LOSSLESS
 
@@ -37,10 +36,10 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
 @pytest.mark.parametrize(
     ("kind", "put", "remove", "key"),
     [
-        ("downtime", pb.BeginDowntimeRequest(target=AT_DB1, **ORIGIN), pb.EndDowntimeRequest, "instance:db1:3306"),
+        ("downtime", pb.BeginDowntimeRequest(instance=DB1, **ORIGIN), pb.EndDowntimeRequest, "instance:db1:3306"),
         (
             "maintenance",
-            pb.BeginMaintenanceRequest(target=AT_CLUSTER, **ORIGIN),
+            pb.BeginMaintenanceRequest(cluster_id=CLUSTER.upper(), **ORIGIN),
             pb.EndMaintenanceRequest,
             f"cluster:{CLUSTER}",
         ),
@@ -110,7 +109,7 @@ def test_invalid_field_is_named(fields: dict[str, Any], field: str) -> None:
         pytest.param({"fleet": True, "min_observers": 8}, "policy.min_observers", id="too many observers"),
         pytest.param({"fleet": True, "block_period": Duration()}, "policy.block_period", id="no duration"),
         pytest.param({"cluster_id": "shop", "mode": ACT}, "policy.cluster_id", id="alias in place of an id"),
-        pytest.param({"instance": topology_pb2.Endpoint(), "mode": ACT}, "policy.instance.host", id="no host"),
+        pytest.param({"instance": "", "mode": ACT}, "policy.instance", id="no host"),
     ],
 )
 def test_invalid_field_of_a_policy_is_named(policy: dict[str, Any], field: str) -> None:
@@ -156,15 +155,13 @@ def test_unknown_fields_of_a_client_do_not_reach_the_log() -> None:
     """Equal requests must make equal entries, whatever protos the client was built from."""
     request = pb.SetTagRequest(instance=DB1, name="size", **ORIGIN)
     newer = pb.SetTagRequest.FromString(request.SerializeToString() + b"\xfa\x07\x01x")
-    newer.instance.MergeFromString(b"\xfa\x07\x01x")
     assert put_from_request(KINDS["tag"], newer) == put_from_request(KINDS["tag"], request)
 
 
 def test_list_has_the_items_with_the_values_of_the_request() -> None:
     script = Script()
     for number, (host, value) in enumerate((("db1", "a"), ("db1", ""), ("db2", "a"))):
-        at = topology_pb2.Endpoint(host=host)
-        request = pb.SetTagRequest(instance=at, name=f"n{number}", value=value, **ORIGIN)
+        request = pb.SetTagRequest(instance=host, name=f"n{number}", value=value, **ORIGIN)
         request.request_id = f"0b8e4d3a-0000-4000-8000-00000000000{number}"
         script.apply(put_from_request(KINDS["tag"], request))
 

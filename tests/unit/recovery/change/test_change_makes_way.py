@@ -24,7 +24,7 @@ async def test_change_by_hand_turns_back_when_the_primary_dies() -> None:
     node = Node(fleet)
     node.executor.hold_before = StepKind.CHANGE
     async with running(node):
-        request = ChangeRequest(ChangeKind.STOP_REPLICATION, key("a"), nicely=True, requested_by="ada")
+        request = ChangeRequest(ChangeKind.STOP_REPLICATION, key("a"), nicely=True, owner="ada")
         asked = asyncio.create_task(node.app.requests.change(request))
         await eventually(lambda: node.executor.held_until_ns, within=5)
         node.echo()

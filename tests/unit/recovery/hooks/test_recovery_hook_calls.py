@@ -182,9 +182,9 @@ async def test_event_is_posted_as_json(caller: HookCaller) -> None:
     assert b"Idempotency-Key: key-1" in head
     assert b"Authorization: Bearer secret" in head
     event = json.loads(body)
-    assert (event["point"], event["failed"], event["term"]) == (
+    assert (event["point"], event["instance"], event["term"]) == (
         "HOOK_POINT_POST_FAILOVER",
-        {"host": "p", "port": 3306},
+        "p:3306",
         "9",
     )
 
