@@ -261,7 +261,7 @@ async def measure_kill(found: Scene) -> None:
             found.value("kill_to_successor_s", _SUCCESSOR_WITHIN_S, successor="none")
             return
     assert outage is not None
-    recovery = next(each for each in await found.node.recoveries() if each.instance.port == fleet.primary.port)
+    recovery = next(each for each in await found.node.recoveries() if each.instance == fleet.primary.endpoint)
     phases = {each.phase: round(each.elapsed.ToTimedelta().total_seconds(), 3) for each in recovery.phases}
     found.value("kill_to_successor_s", outage.duration_ns / 1e9, successor="yes", phases=phases)
 

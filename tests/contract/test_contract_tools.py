@@ -13,6 +13,7 @@ from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
 
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.status import parse_error
+from services.shared.topology.key import InstanceKey
 from tests.contract.conftest import Staging
 from tests.contract.tools import Answer, Tool
 from tests.support.other_user import NOBODY, needs_root, relay_of
@@ -80,7 +81,7 @@ async def test_topology_has_all_servers_and_their_edges_on_every_node(tool: Tool
         (cluster,) = message["snapshot"]["clusters"]
         assert cluster["primary"] == staging.primary
         instances = {each["endpoint"]: each for each in message["snapshot"]["instances"]}
-        assert set(instances) == set((staging.primary, *staging.replicas))
+        assert set(instances) == {staging.primary, *staging.replicas}
         for replica in staging.replicas:
             (channel,) = instances[replica]["channels"]
             assert (channel["source"], channel["ioState"]) == (staging.primary, "THREAD_STATE_ON")
@@ -95,7 +96,7 @@ async def test_one_cluster_is_found_by_its_id_and_its_alias(tool: Tool, staging:
 
 
 async def test_instances_come_in_pages(tool: Tool, staging: Staging) -> None:
-    endpoints: list[int] = []
+    endpoints: list[str] = []
     request: dict[str, Any] = {"page_size": 2}
     while True:
         (page,) = (await tool.call(staging.leader.discovery, f"{DISCOVERY}/ListInstances", request)).messages
@@ -103,7 +104,7 @@ async def test_instances_come_in_pages(tool: Tool, staging: Staging) -> None:
         if not page.get("nextPageToken"):
             break
         request["page_token"] = page["nextPageToken"]
-    assert endpoints == sorted(each for each in (staging.primary, *staging.replicas))
+    assert endpoints == sorted((staging.primary, *staging.replicas), key=InstanceKey.parse)
 
 
 async def test_a_watch_of_the_topology_begins_with_a_snapshot_and_shows_life(tool: Tool, staging: Staging) -> None:
@@ -141,7 +142,7 @@ async def test_a_plan_names_a_candidate_and_what_would_be_done_without_secrets(t
     request = {"instance": staging.primary}
     answer = await tool.call(staging.leader.recovery, f"{RECOVERY}/Plan", request)
     plan = answer.messages[0]["plan"]
-    assert plan["chosen"] in list(staging.replicas)
+    assert plan["chosen"] in staging.replicas
     assert {candidate["verdict"] for candidate in plan["candidates"]} >= {"CANDIDATE_VERDICT_CHOSEN"}
     assert all(candidate["reason"] for candidate in plan["candidates"])
     assert any(step.get("statements") for step in plan["steps"])
@@ -186,7 +187,7 @@ async def test_a_malformed_field_is_named(tool: Tool, staging: Staging) -> None:
     assert reason(answer) == ("invalid_argument", "INVALID_FIELD")
     assert answer.details[ERROR_INFO]["domain"] == "discovery.primacy"
     (violation,) = answer.details[BAD_REQUEST]["fieldViolations"]
-    assert violation["field"] == "endpoint.host"
+    assert violation["field"] == "instance"
     assert violation["description"]
 
 
@@ -285,8 +286,7 @@ async def assert_refused(call: Awaitable[Any], role: str) -> None:
 
 @needs_root
 async def test_neither_the_off_switch_nor_a_switchover_is_open_to_another_unix_user(staging: Staging) -> None:
-    host, _, port = staging.replicas[0].rpartition(":")
-    target = f"{host}:{int(port)}"
+    target = staging.replicas[0]
     for node in (staging.leader, staging.followers[0]):
         async with relay_of(NOBODY, node.consensus) as endpoint, open_channel(endpoint) as channel:
             group = consensus_pb2_grpc.GroupServiceStub(channel)

@@ -595,7 +595,7 @@ GOOD_ID = "6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11"
         pytest.param(
             call("state", "PublishPrimary"),
             state_pb2.PublishPrimaryRequest(request_id=GOOD_ID, fencing_token=1, cluster_id=GOOD_ID),
-            "endpoint.host",
+            "endpoint",
             id="no-host",
         ),
         pytest.param(

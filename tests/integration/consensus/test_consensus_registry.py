@@ -180,9 +180,9 @@ Malformed = Callable[["RegistryServiceAsyncStub"], Awaitable[Message]]
     ("call", "field"),
     [
         pytest.param(
-            lambda stub: stub.SetTag(pb.SetTagRequest(instance=at("a"), name="x", **{**origin(), "owner": ""})),
+            lambda stub: stub.SetTag(pb.SetTagRequest(instance=at("a"), name="x", **{**origin(), "owner": "\a"})),
             "owner",
-            id="no-owner",
+            id="bad-owner",
         ),
         pytest.param(
             lambda stub: stub.SetTag(pb.SetTagRequest(instance=at("a"), name="Upper case", **origin())),

@@ -39,7 +39,7 @@ def change(state: int = 0, **fields: Any) -> recovery_pb2.TopologyChange:
 COMMANDS: list[tuple[list[str], str, dict[str, Any]]] = [
     (["relocate", "a", "--below", "b"], "Relocate", {"source": B, "timeout": "10s"}),
     (["relocate-replicas", "a", "--below", "b", "--only", "x"], "RelocateReplicas", {"source": B, "pattern": "x"}),
-    (["repoint", "a"], "Repoint", {"source": None}),
+    (["repoint", "a"], "Repoint", {"source": ""}),
     (["move-up", "a", "--channel", "x"], "MoveUp", {"channel": "x"}),
     (["move-below", "a", "--sibling", "b"], "MoveBelow", {"source": B}),
     (["take-siblings", "a"], "TakeSiblings", {"pattern": ""}),

@@ -85,7 +85,7 @@ async def test_plan_of_the_wire_has_what_the_planner_says(served: Served) -> Non
 
 
 MALFORMED = [
-    pytest.param("Plan", pb.PlanRequest(), "failed.host", id="no host"),
+    pytest.param("Plan", pb.PlanRequest(), "instance", id="no host"),
     pytest.param("Plan", pb.PlanRequest(instance="p:70000"), "instance", id="port"),
     pytest.param(
         "StartRecovery", pb.StartRecoveryRequest(instance=FAILED, request_id="me"), "request_id", id="request"

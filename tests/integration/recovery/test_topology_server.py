@@ -115,8 +115,8 @@ async def test_what_may_not_be_changed_is_not(served: Served) -> None:
 
 
 MALFORMED = [
-    pytest.param("Relocate", pb.RelocateRequest(instance=A), "below.host", id="no target"),
-    pytest.param("Detach", pb.DetachRequest(), "instance.host", id="no instance"),
+    pytest.param("Relocate", pb.RelocateRequest(instance=A), "source", id="no target"),
+    pytest.param("Detach", pb.DetachRequest(), "instance", id="no instance"),
     pytest.param("Detach", pb.DetachRequest(instance=A, request_id="me"), "request_id", id="request"),
     pytest.param("SkipTransaction", pb.SkipTransactionRequest(instance=A, channel="\0"), "channel", id="channel"),
     pytest.param("Detach", pb.DetachRequest(instance=A, reason="\x1b[2J"), "reason", id="escape sequence"),
@@ -133,6 +133,17 @@ MALFORMED = [
 async def test_malformed_field_is_named(served: Served, method: str, request_message: Any, field: str) -> None:
     code, reason, facts = await refused(getattr(served.stub, method)(request_message))
     assert (code, reason, facts["field"]) == (grpc.StatusCode.INVALID_ARGUMENT, "INVALID_FIELD", field)
+
+
+async def test_one_error_names_all_invalid_fields(served: Served) -> None:
+    request = pb.RelocateRequest(request_id="me", instance="a:0", timeout=duration_pb2.Duration(seconds=61))
+    with pytest.raises(grpc.aio.AioRpcError, match=r"request_id: .*; instance: .*; source: .*; timeout: "):
+        await served.stub.Relocate(request)
+
+
+async def test_owner_is_the_caller_by_default(served: Served) -> None:
+    change = (await served.stub.Relocate(relocation(owner="", validate_only=True))).change
+    assert change.owner.startswith("unix:")
 
 
 async def test_unknown_instance_is_not_found(served: Served) -> None:

@@ -83,8 +83,7 @@ class Example:
         if self.settings:
             told["settings"] = dict(self.settings)
         if self.memory:
-            endpoint = {"host": self.subject.host, "port": self.subject.port}
-            told["memory"] = {"instances": [{"instance": endpoint, **self.memory}]}
+            told["memory"] = {"instances": [{"instance": str(self.subject), **self.memory}]}
         return json.dumps(told, indent=2, ensure_ascii=False) + "\n"
 
 

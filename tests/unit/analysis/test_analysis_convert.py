@@ -232,7 +232,7 @@ def test_a_subject_is_an_instance_a_cluster_or_missing() -> None:
     assert convert.subject_from_proto(pb.ExplainRequest()) is None
     with pytest.raises(InvalidField) as refusal:
         convert.subject_from_proto(pb.ExplainRequest(instance=":1"))
-    assert refusal.value.field == "instance.host"
+    assert refusal.value.field == "instance"
 
 
 def test_an_explanation_carries_the_instance_as_judged_and_what_the_rules_saw_beside_it() -> None:

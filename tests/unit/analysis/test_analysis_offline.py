@@ -226,7 +226,7 @@ def test_port_zero_names_no_source(tmp_path: Path, capsys: pytest.CaptureFixture
     assert lines["db0:3306"]["code"] == "DEAD_PRIMARY_WITHOUT_REPLICAS"
 
 
-@pytest.mark.parametrize("source", [None, {}, "", "//db9:3306"])
+@pytest.mark.parametrize("source", [None, "", "//db9:3306"])
 def test_channel_without_a_source_counts_for_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], source: object
 ) -> None:

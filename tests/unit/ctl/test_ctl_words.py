@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.recovery.v1 import recovery_pb2
 
-from services.ctl.text import age_text, endpoint_text, enum_code, enum_word, span_text, time_text
+from services.ctl.text import age_text, enum_code, enum_word, span_text, time_text
 
 
 @pytest.mark.parametrize(
@@ -49,11 +49,3 @@ def test_enum_values_are_words() -> None:
 
 def test_enum_value_of_a_newer_service_is_its_number() -> None:
     assert enum_word(recovery_pb2.StepKind, 999) == "999"
-
-
-@pytest.mark.parametrize(
-    ("host", "port", "text"),
-    [("db1", 3306, "db1:3306"), ("::1", 3306, "[::1]:3306"), ("", 0, "-")],
-)
-def test_endpoint_is_host_and_port(host: str, port: int, text: str) -> None:
-    assert endpoint_text(f"{host}:{port}") == text

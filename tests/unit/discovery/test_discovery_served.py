@@ -272,7 +272,7 @@ async def test_history_tells_what_happened_and_how_it_was(served: Served) -> Non
 
     await eventually(told, within=5)
     assert {"p UNREACHABLE", "r1 BECAME_PRIMARY", "r1 READ_ONLY_CHANGED"} <= set(await served.happened())
-    assert (await served.happened(endpoint=endpoint("r2")))[0].startswith("r2 ")
+    assert (await served.happened(instance=endpoint("r2")))[0].startswith("r2 ")
     assert "p APPEARED" not in await served.happened(begin_time=before)
     first = await served.stub.ListHistory(pb.ListHistoryRequest(page_size=2), timeout=10)
     second = await served.stub.ListHistory(pb.ListHistoryRequest(page_size=100, page_token=first.next_page_token))

@@ -87,7 +87,7 @@ async def test_names_of_orchestrator() -> None:
 async def test_instance_may_have_an_ipv6_address(path: str) -> None:
     discovery = KnownFleet()  # type: ignore[abstract]
     discovery.snapshot = pb.TopologySnapshot(
-        clusters=[pb.Cluster(cluster_id="c1", primary="::1:3306")], instances=[server("::1")]
+        clusters=[pb.Cluster(cluster_id="c1", primary="[::1]:3306")], instances=[server("[::1]")]
     )
     async with gateway(discovery) as (port, _):
         found = (await fetch(port, f"/api/{path}")).json

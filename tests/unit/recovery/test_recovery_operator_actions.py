@@ -41,7 +41,6 @@ async def test_acknowledgement_reaches_the_group(which: dict[str, Any], meant: R
     ("request_", "field"),
     [
         pytest.param(pb.AcknowledgeRequest(owner="ada", comment=" ", all=True), "comment", id="no comment"),
-        pytest.param(pb.AcknowledgeRequest(comment="seen", all=True), "owner", id="nobody"),
         pytest.param(pb.AcknowledgeRequest(owner="ada", comment="seen"), "which", id="nothing"),
         pytest.param(pb.AcknowledgeRequest(owner="ada", comment="x" * 1001, all=True), "comment", id="too long"),
     ],

@@ -6,6 +6,7 @@ import json
 
 import pytest
 from google.protobuf import json_format
+from primacy.topology.v1 import topology_pb2 as pb
 
 from services.ctl.output import json_line
 from services.shared.topology.convert import snapshot_to_proto
@@ -35,13 +36,13 @@ def test_port_that_is_not_said_is_the_usual_one() -> None:
 
 @pytest.mark.parametrize("host", ["::1", "[::1]", "0:0:0:0:0:0:0:1", "::0001"])
 def test_an_address_is_the_same_in_every_spelling(host: str) -> None:
-    text = f'{{"instances": [{{"endpoint": {"{host}"}, "channels": [{{"source": {"{host}"}}}]}}]}}'
+    text = f'{{"instances": [{{"endpoint": "{host}", "channels": [{{"source": "{host}"}}]}}]}}'
     ((key, found),) = read_snapshot(text).snapshot.instances.items()
     assert (str(key), found.sources) == ("[::1]:3306", (key,))
 
 
 def instance(rest: str) -> str:
-    return f'{{"instances": [\n{{"endpoint": {"a"},\n{rest}}}]}}'
+    return f'{{"instances": [\n{{"endpoint": "a",\n{rest}}}]}}'
 
 
 @pytest.mark.parametrize(
@@ -88,14 +89,14 @@ WRONG = [
     pytest.param(instance('"reading": {"last_seen_time":\n"now"}'), f"{A}.reading.last_seen_time", 3, "Z", id="time"),
     pytest.param(instance('"promotion_rule": "BEST"'), f"{A}.promotion_rule", 3, "PROMOTION_RULE_MUST_NOT", id="enum"),
     pytest.param(
-        instance('"channels": [{},\n{"source": {"host": "p",\n"port": "x"}}]'),
+        instance('"channels": [{},\n{"name": "",\n"source": 5}]'),
         f"{A}.channels[1].source",
         5,
-        "a number",
+        "a string",
         id="nested",
     ),
     pytest.param('{"instances": [\n{"version": "8.4.0"}]}', f"{A}.endpoint", 2, "is not host:port", id="no endpoint"),
-    pytest.param('{"instances": [{"endpoint":\n"a:70000"}]}', f"{A}.endpoint", 2, "70000", id="port"),
+    pytest.param('{"instances": [{\n"endpoint": "a:70000"}]}', f"{A}.endpoint", 2, "70000", id="port"),
     pytest.param(
         '{"instances": [{"endpoint": "a"},\n{"endpoint": "a:3306"}]}',
         "instances[1].endpoint",
@@ -110,7 +111,7 @@ WRONG = [
         "is already in instances[0]",
         id="twice in two spellings",
     ),
-    pytest.param('{"instances": [{"endpoint":\n"db 1"}]}', f"{A}.endpoint", 2, "is not host:port", id="host"),
+    pytest.param('{"instances": [{\n"endpoint": "db 1"}]}', f"{A}.endpoint", 2, "is not host:port", id="host"),
     pytest.param(
         instance('"channels": [{"source": "db1/x"}]'),
         f"{A}.channels[0].source",
@@ -152,9 +153,9 @@ def test_every_value_has_its_line() -> None:
     }  # fmt: skip
 
 
-@pytest.mark.parametrize("source", ["null", "{}", '""', '"_"', '"//db1:3306"'])
+@pytest.mark.parametrize("source", ["null", '""', '"_"', '"//db1:3306"'])
 def test_channel_without_a_source_leads_nowhere(source: str) -> None:
     """Reset, or detached: such an instance replicates from nobody."""
-    read = read_snapshot(instance(f'"channels": [{{"source": {source}}}, {{"source": {"p"}}}]'))
+    read = read_snapshot(instance(f'"channels": [{{"source": {source}}}, {{"source": "p"}}]'))
     (found,) = read.snapshot.instances.values()
     assert [channel.source.host for channel in found.channels] == ["p"]

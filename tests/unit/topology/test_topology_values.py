@@ -27,6 +27,7 @@ from services.shared.topology.convert import (
     instance_from_proto,
     instance_to_proto,
     key_from_proto,
+    key_to_proto,
     snapshot_from_proto,
     snapshot_to_proto,
 )
@@ -132,10 +133,9 @@ def test_what_a_server_reports_is_an_endpoint_or_never_resolves(host: str, known
 )
 def test_every_spelling_of_a_host_is_one_key(text: str) -> None:
     key = InstanceKey("db1.example", 33)
-    host = text.partition(":")[0]
     assert InstanceKey.parse(text) == key
-    assert key_from_request(f"{host}:33", "failed") == key
-    assert key_from_proto(f"{host}:33") == key
+    assert key_from_request(text, "instance") == key
+    assert key_from_proto(text) == key
 
 
 @given(st.integers(1, 65535), st.sampled_from(["db1", "10.0.0.1", "::1", "fe80::1"]))
@@ -144,20 +144,18 @@ def test_key_survives_its_own_text(port: int, host: str) -> None:
     assert InstanceKey.parse(str(key)) == key
 
 
-@pytest.mark.parametrize(
-    ("endpoint", "field"),
-    [
-        pytest.param(":1", "failed", id="no host"),
-        pytest.param("a b", "failed", id="white space"),
-        pytest.param(".", "failed", id="nothing but the final dot"),
-        pytest.param(f"{'x' * 256}", "failed", id="too long"),
-        pytest.param("a:65536", "failed", id="port out of range"),
-    ],
-)
-def test_malformed_endpoint_names_its_field(endpoint: str, field: str) -> None:
+@pytest.mark.parametrize("host", ["db1", "::1", "//db1", "//::1", "", "_"])
+@pytest.mark.parametrize("port", [0, 3307])
+def test_whatever_source_a_replica_reports_survives_the_api(host: str, port: int) -> None:
+    key = InstanceKey(host, port)
+    assert key_from_proto(key_to_proto(key)) == key
+
+
+@pytest.mark.parametrize("endpoint", ["", ":1", "a b", ".", "x" * 256, "a:0", "a:65536", "a:x"])
+def test_malformed_endpoint_names_its_field(endpoint: str) -> None:
     with pytest.raises(InvalidField) as refused:
-        key_from_request(endpoint, "failed")
-    assert refused.value.field == field
+        key_from_request(endpoint, "instance")
+    assert refused.value.field == "instance"
 
 
 @pytest.mark.parametrize(

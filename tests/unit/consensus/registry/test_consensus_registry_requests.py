@@ -91,7 +91,7 @@ def test_item_is_written_and_deleted_under_one_key(kind: str, put: Message, remo
         pytest.param({"value": "a\x9bb"}, "value", id="C1 control in a value"),
         pytest.param({"value": "a" * 256}, "value", id="long value"),
         pytest.param({"name": ""}, "name", id="no name"),
-        pytest.param({"instance": None}, "instance.host", id="no instance"),
+        pytest.param({"instance": None}, "instance", id="no instance"),
         pytest.param({"request_id": "1"}, "request_id", id="request id without a UUID"),
     ],
 )
@@ -149,6 +149,13 @@ def test_words_of_any_language_are_taken() -> None:
     kept = Script().apply(put_from_request(KINDS["tag"], request))
     assert isinstance(kept, Item)
     assert kept.value.value == "groß, 大きい"
+
+
+def test_one_error_names_all_invalid_fields() -> None:
+    request = pb.SetPromotionRuleRequest(request_id="me", owner="ann", instance="db1:0", expire_after=Duration())
+    with pytest.raises(InvalidField) as refusal:
+        put_from_request(KINDS["promotion_rule"], request)
+    assert [field for field, _ in refusal.value.violations] == ["request_id", "instance", "rule", "expire_after"]
 
 
 def test_unknown_fields_of_a_client_do_not_reach_the_log() -> None:
