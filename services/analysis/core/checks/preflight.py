@@ -10,7 +10,6 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from services.analysis.core.checks.catalogue import CATALOGUE
 from services.analysis.core.checks.model import ClusterReading, Fault, Problem, Subject, Undecided, Verdict
 from services.analysis.core.view import ClusterView
-from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 
 RULES: Final = tuple(problem for problem in CATALOGUE if problem.impact)
@@ -56,5 +55,5 @@ def _verdicts(
         yield key, problem.judge(subject)
 
 
-def _worst_first(entry: pb.Advice | pb.UndecidedCheck) -> tuple[int, InstanceKey]:
-    return -entry.severity, key_from_proto(entry.instance)
+def _worst_first(entry: pb.Advice | pb.UndecidedCheck) -> tuple[int, str]:
+    return -entry.severity, entry.instance
