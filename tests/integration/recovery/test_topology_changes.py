@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
@@ -148,16 +149,53 @@ async def test_one_replica_is_changed_in_every_way_and_is_as_before(lab: Lab, fl
 async def test_replicas_are_regrouped_and_swapped(lab: Lab, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
     p, r1, r2 = fleet
-    await insert(p, 1)
-    await fleet.caught_up()
+    numbers, finished = itertools.count(1), asyncio.Event()
+
+    async def write() -> None:
+        while not finished.is_set():
+            await insert(p, next(numbers))
+            await asyncio.sleep(0.05)  # The rate of writes.
+
     async with changing(fleet) as node_state:
-        assert done(await node_state.change(ChangeKind.REGROUP_REPLICAS, p))
-        upper, lower = (r1, r2) if await source_of(r1) == p.port else (r2, r1)
-        assert await source_of(lower) == upper.port
-        assert done(await node_state.change(ChangeKind.TAKE_SOURCE, lower))
-        assert (await source_of(lower), await source_of(upper)) == (p.port, lower.port)
-    await insert(p, 2)
-    await eventually(lambda: has(upper, 2), within=30)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write())
+            assert done(await node_state.change(ChangeKind.REGROUP_REPLICAS, p))
+            upper, lower = (r1, r2) if await source_of(r1) == p.port else (r2, r1)
+            assert await source_of(lower) == upper.port
+
+            await _set_replication_account(node_state, lower, "LOCK")
+            undone = change_to_proto(await node_state.change(ChangeKind.TAKE_SOURCE, lower))
+            assert undone.state == TopologyChange.STATE_UNDONE, undone
+            assert (await source_of(upper), await source_of(lower)) == (p.port, upper.port)
+            for replica in (upper, lower):
+                await eventually(partial(is_replicating, replica), within=30)
+
+            await _set_replication_account(node_state, lower, "UNLOCK")
+            assert done(await node_state.change(ChangeKind.TAKE_SOURCE, lower))
+            assert (await source_of(lower), await source_of(upper)) == (p.port, lower.port)
+            finished.set()
+        written = next(numbers) - 1
+        await eventually(lambda: has(upper, written), within=30)
+
+        # With a dead source, the replica that has more becomes the source of the other one.
+        assert done(await node_state.change(ChangeKind.MOVE_UP, upper))
+        await r1.execute("STOP REPLICA IO_THREAD")
+        await insert(p, written + 1)
+        await eventually(lambda: has(r2, written + 1), within=30)
+        await node_state.look()
+        p.kill()
+        assert done(await node_state.app.requests.change(node_state.request(ChangeKind.REGROUP_REPLICAS, p)))
+        assert await source_of(r1) == r2.port
+        await eventually(lambda: has(r1, written + 1), within=30)
+
+
+async def _set_replication_account(node_state: ChangeWorld, server: LabInstance, state: str) -> None:
+    """Lock or unlock the account with which replicas connect to a read-only server, on that server only."""
+    alter = "SET sql_log_bin = 0", f"ALTER USER '{node_state.fleet.credentials.replication.user}'@'%' ACCOUNT {state}"
+    if server.flavor is Flavor.MYSQL:
+        await server.execute("SET GLOBAL super_read_only = OFF", *alter, "SET GLOBAL super_read_only = ON")
+    else:
+        await server.execute(*alter)
 
 
 async def _threads(node_state: ChangeWorld, replica: LabInstance) -> None:

@@ -121,7 +121,7 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     sibling = replace(replica, channels=(channel.from_source(above.key),))
     halfway = replace(context, snapshot=context.snapshot.with_instances((sibling,)))
     down = move_steps(halfway, source, sibling)
-    _check_acknowledgements(halfway, above, down)
+    _check_acknowledgements(halfway, above.key, down)
     steps = (*up, *_rollback_barrier(sibling, source), *down)
     return replace(context.plan(steps, notes=_notes((replica, source))), target=above.key)
 
@@ -149,9 +149,7 @@ def plan_regroup(context: ChangeContext) -> ChangePlan:
     if len(replicas) == 1:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replicas[0].key} is the only replica of {source.key}")
     chosen, lost = _choose_intermediate(context, source, replicas)
-    plan = _all_moved(context, [replica for replica in replicas if replica is not chosen], chosen.key, source.key, lost)
-    _check_acknowledgements(context, source, plan.steps)
-    return plan
+    return _all_moved(context, [replica for replica in replicas if replica is not chosen], chosen.key, source.key, lost)
 
 
 def _choose_intermediate(
@@ -177,9 +175,10 @@ def _choose_intermediate(
     )
 
 
-def _check_acknowledgements(context: ChangeContext, source: Instance, steps: Sequence[Step]) -> None:
+def _check_acknowledgements(context: ChangeContext, key: InstanceKey, steps: Sequence[Step]) -> None:
     """Check that commits on a source do not begin to wait when these steps move replicas away from it."""
-    if not (source.writable and source.semi_sync.source_enabled):
+    source = context.snapshot.instances.get(key)
+    if source is None or not (source.writable and source.semi_sync.source_enabled):
         return
     before = {replica.key for replica in context.snapshot.direct_replicas(source.key) if acknowledges(replica)}
     after = before - {step.instance for step in steps if step.source}
@@ -188,7 +187,7 @@ def _check_acknowledgements(context: ChangeContext, source: Instance, steps: Seq
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
             f"commits on {source.key} wait for {needed} replicas, but only {len(after)} would acknowledge afterwards: "
-            "move single replicas with `primacy relocate`, and keep enough semi-synchronous ones",
+            "first make a replica that stays semi-synchronous",
         )
 
 
@@ -201,6 +200,7 @@ def _target(context: ChangeContext) -> InstanceKey:
 def _moved(context: ChangeContext, target: InstanceKey) -> ChangePlan:
     replica = context.instance
     steps = move_steps(context, replica, context.answering(target), alone=True)
+    _check_acknowledgements(context, context.channel_of(replica).source, steps)
     plan = context.plan(steps, notes=_notes((replica,)))
     return replace(plan, target=target)
 
@@ -231,6 +231,7 @@ def _all_moved(
     if not steps:
         first = left_out[0]
         return context.refused(first.refusal, f"none of them can be moved: {first.reason}", left_out)
+    _check_acknowledgements(context, source, steps)
     return replace(context.plan(steps, left_out, _notes(moved)), target=target)
 
 

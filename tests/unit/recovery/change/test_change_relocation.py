@@ -262,6 +262,22 @@ def test_swap_keeps_the_last_semi_synchronous_replica() -> None:
     assert planned(*servers, replace(lower, semi_sync=semi_sync), kind=kind).refusal is None
 
 
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param({"of": "b", "target": "a"}, id="relocate"),
+        pytest.param({"kind": ChangeKind.TAKE_SIBLINGS}, id="take-siblings"),
+        pytest.param({"kind": ChangeKind.RELOCATE_REPLICAS, "of": "p", "target": "a"}, id="relocate-replicas"),
+        pytest.param({"kind": ChangeKind.REGROUP_REPLICAS, "of": "p"}, id="regroup"),
+    ],
+)
+def test_last_semi_synchronous_replica_is_not_moved(change: dict[str, Any]) -> None:
+    semi_sync = replace(ALIVE.semi_sync, source_enabled=True, replica_enabled=True)
+    servers = replace(ALIVE, semi_sync=semi_sync, read_only=False), replace(running("b", 90), semi_sync=semi_sync)
+    assert planned(*servers, running("a"), **change).refusal is ChangeRefusal.TOO_FEW_ACKNOWLEDGE
+    assert planned(*servers, replace(running("a"), semi_sync=semi_sync), **change).refusal is None
+
+
 @pytest.mark.parametrize(("kind", "name"), [(ChangeKind.TAKE_SOURCE, "a"), (ChangeKind.REGROUP_REPLICAS, "b")])
 def test_sources_are_read_after_their_replicas(kind: ChangeKind, name: str) -> None:
     chain = snapshot(ALIVE, running("a", source=key("b")), running("b"))
