@@ -27,7 +27,7 @@ from services.gateway.http import (
 )
 from services.gateway.listener import CONNECTION
 from services.gateway.openapi import document
-from services.gateway.orchestrator.api import PREFIX, OrchestratorApi, acts
+from services.gateway.orchestrator.api import PREFIX, OrchestratorApi, acts, error_response
 from services.gateway.routing import ROUTES, Routing
 from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
@@ -74,7 +74,7 @@ class Gateway:
             try:
                 response = await self._answer(request, scope, receive, send)
             except BodyTooLong:
-                response = _refused(413, "the request is too long")
+                response = _refused(request, 413, "the request is too long")
             if response is not None:
                 await response.send(send)
         except TimeoutError:
@@ -87,17 +87,17 @@ class Gateway:
         problem = problem_of(request, scheme=scope["scheme"], hosts=self._hosts, acts_on_get=acts(request.path))
         if problem:
             log.warning("request.refused", extra={"path": request.path, "problem": problem})
-            return _refused(403, problem)
+            return _refused(request, 403, problem)
         if page := self._console.page(request):
             return page
         try:
             shown = await self._authentication.credentials(request, scope["state"][CONNECTION])
         except Unauthenticated as error:
-            return _refused(401, str(error))
+            return _refused(request, 401, str(error))
         try:
             caller = self._authentication.caller(shown)
         except Unauthenticated as error:
-            return _refused(401, str(error))
+            return _refused(request, 401, str(error))
         if request.path in self._methods:  # The service decides by the role.
             presented.set(shown)
             reads_only = caller.role is Role.VIEWER and not caller.clusters
@@ -123,7 +123,7 @@ class Gateway:
         if request.path == _OPENAPI:
             self._openapi = self._openapi or await asyncio.to_thread(document, self._methods)
             return Response(200, self._openapi, JSON)
-        return _refused(404, f"there is nothing at {request.path}; {_OPENAPI} lists all methods")
+        return _refused(request, 404, f"there is nothing at {request.path}; {_OPENAPI} lists all methods")
 
     def _reader(self, shown: CallerCredentials) -> Caller | None:
         """Return the reader of a stream with its current role; None if its access was revoked."""
@@ -133,5 +133,7 @@ class Gateway:
             return None
 
 
-def _refused(status: int, problem: str) -> Response:
+def _refused(request: Request, status: int, problem: str) -> Response:
+    if request.path.startswith(PREFIX):
+        return error_response(problem, status)
     return Response.of_json({"code": _CODES.get(status, "unknown"), "message": problem}, status)

@@ -16,6 +16,7 @@ site. With TLS the certificate prevents this; without, the host name must be kno
 
 from __future__ import annotations
 
+import base64
 import ipaddress
 import logging
 from collections.abc import Collection, Mapping
@@ -29,7 +30,7 @@ from services.gateway.settings import GatewaySettings
 from services.shared.runtime.authorization import CallerCredentials, RolesFile, caller_of
 from services.shared.runtime.callers import Caller
 from services.shared.runtime.identification import ANONYMOUS, Identity, LoopbackIdentities
-from services.shared.runtime.roles import Role, TokenRefused
+from services.shared.runtime.roles import TOKEN_PREFIX, Role, TokenRefused
 from services.shared.runtime.values import is_loopback
 
 log = logging.getLogger(__name__)
@@ -70,15 +71,16 @@ class Authentication:
         Raises:
             Unauthenticated: It has none, and this listener requires them.
         """
-        scheme, _, token = request.headers.get("authorization", "").partition(" ")
-        token = token.strip() if scheme.lower() == "bearer" else ""
+        token = _token_of(request.headers.get("authorization", ""))
         identity = await self._identity(connection)
         if identity is not None and identity.name in self._settings.trusted_proxies:
             identity = self._proxy_identity(request.headers)
         elif identity is not None and identity.own and any(name in request.headers for name in _VIA):
             identity = _RELAYED
         if identity is None and not token:
-            raise Unauthenticated("present a client certificate or a bearer token (`primacy token create`)")
+            raise Unauthenticated(
+                "present a client certificate, or a token (`primacy token create`) as bearer token or as password"
+            )
         return CallerCredentials(identity or Identity("anonymous"), connection.client, token)
 
     async def _identity(self, connection: Connection) -> Identity | None:
@@ -109,6 +111,22 @@ class Authentication:
         if caller.role is Role.REVOKED:
             raise Unauthenticated(f"the access of {caller.name} was revoked")
         return caller
+
+
+def _token_of(authorization: str) -> str:
+    """Return the token in an `Authorization` header; empty if it has none.
+
+    `orchestrator-client` can send a token only as the password of Basic authentication. Other passwords are ignored:
+    a proxy that has checked one passes it on.
+    """
+    scheme, _, value = authorization.partition(" ")
+    if scheme.lower() != "basic":
+        return value.strip() if scheme.lower() == "bearer" else ""
+    try:
+        password = base64.b64decode(value).decode().partition(":")[2]
+    except ValueError:
+        return ""
+    return password if password.startswith(TOKEN_PREFIX) else ""
 
 
 def of_certificate(certificate: Mapping[str, Any] | None) -> Identity | None:

@@ -40,6 +40,7 @@ async def fetch(
     headers: Mapping[str, str] | None = None,
     *,
     tls: ssl.SSLContext | None = None,
+    timeout_s: float = 10,
 ) -> HttpAnswer:
     """Send a request to a port of this host and return the response.
 
@@ -49,15 +50,18 @@ async def fetch(
         body: Sent with POST, as JSON unless it is bytes; None = GET.
         headers: Headers of the request.
         tls: For HTTPS.
+        timeout_s: Longest silence of the server.
     """
-    return await asyncio.to_thread(_fetch, port, path, body, dict(headers or {}), tls)
+    return await asyncio.to_thread(_fetch, port, path, body, dict(headers or {}), tls, timeout_s)
 
 
-def _fetch(port: int, path: str, body: Any, headers: dict[str, str], tls: ssl.SSLContext | None) -> HttpAnswer:
+def _fetch(
+    port: int, path: str, body: Any, headers: dict[str, str], tls: ssl.SSLContext | None, timeout_s: float
+) -> HttpAnswer:
     connection = (
-        http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+        http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
         if tls is None
-        else http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=tls)
+        else http.client.HTTPSConnection("127.0.0.1", port, timeout=timeout_s, context=tls)
     )
     try:
         content = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()

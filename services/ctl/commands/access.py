@@ -26,7 +26,7 @@ from services.ctl.session import CommandSession, OutputOption, command, show
 from services.ctl.text import good, line, strong
 from services.ctl.views.audit import audit_lines
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.roles import Grant, Role, Roles, Token
+from services.shared.runtime.roles import TOKEN_PREFIX, Grant, Role, Roles, Token
 from services.shared.runtime.values import parse_duration
 
 
@@ -87,7 +87,7 @@ def create(
 ) -> None:
     """Create a token, and show it once: the roles file stores only its hash. Replaces a token of the same name."""
     check_name(name)
-    grant, secret = parse_grant(role), f"primacy_{secrets.token_urlsafe(_BYTES)}"
+    grant, secret = parse_grant(role), TOKEN_PREFIX + secrets.token_urlsafe(_BYTES)
     try:
         until = datetime.now(UTC).replace(microsecond=0) + parse_duration(expires)
     except (ValueError, OverflowError) as error:

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
 from connectrpc.errors import ConnectError
+from primacy.consensus.v1 import consensus_pb2, registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
@@ -25,8 +29,17 @@ from services.gateway.orchestrator.client import (
     hint_of,
     refusal_of,
 )
-from services.gateway.orchestrator.reads import Asked, Envelope, Handler, group, recoveries, recovery_id_of, tagged
-from services.shared.runtime.values import parse_duration
+from services.gateway.orchestrator.reads import (
+    Asked,
+    Envelope,
+    Handler,
+    TagTerm,
+    group,
+    one_cluster,
+    recoveries,
+    recovery_id_of,
+)
+from services.shared.topology.key import InstanceKey
 
 _REASON: Final = "orchestrator API"
 _END_WITHIN_S: Final = 120.0
@@ -34,11 +47,22 @@ _LOOK_S: Final = 0.1
 _SECOND_CALL_S: Final = 10.0
 """The second call of `recover` follows the first response at once; nodes may have different clocks."""
 _SUCCESS: Final = frozenset({recovery_pb2.TopologyChange.STATE_SUCCEEDED, recovery_pb2.TopologyChange.STATE_PARTLY})
-_DEFAULT_DOWNTIME: Final = "10m"
+_DURATION: Final = re.compile("([0-9]{1,9})([smhdw]?)")
+_UNITS_S: Final = {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
+_LIFETIME: Final = timedelta(hours=1)
+"""Of promotion rules and pools: orchestrator's default. Its users renew them periodically, and never delete them."""
+_REGEX_SYNTAX: Final = frozenset("^$*+?|()[]{}\\")
 
 
-async def _change(asked: Asked, method: str, instance: str, **fields: Any) -> recovery_pb2.TopologyChange:
-    """Make a change of the topology. It also succeeds if nothing has to be changed.
+async def _change(
+    asked: Asked, method: str, instance: str, *, may_lack_replicas: bool = False, **fields: Any
+) -> recovery_pb2.TopologyChange:
+    """Make a change of the topology, and let discovery read its servers, so that the next request shows the result.
+
+    It also succeeds if nothing has to be changed.
+
+    Args:
+        may_lack_replicas: It is no error if there are no replicas to move.
 
     Raises:
         BadRequest: It failed.
@@ -48,24 +72,34 @@ async def _change(asked: Asked, method: str, instance: str, **fields: Any) -> re
     try:
         change: recovery_pb2.TopologyChange = (await asked.client.call(TOPOLOGY, method, **named)).change
     except ConnectError as error:
-        if refusal_of(error).endswith("NOTHING_TO_DO"):
+        refusal = refusal_of(error)
+        if refusal.endswith("NOTHING_TO_DO") or (may_lack_replicas and refusal.endswith("NO_REPLICAS")):
             return recovery_pb2.TopologyChange()
         raise
     if change.steps and change.state not in _SUCCESS:
         raise BadRequest(change.error or "the change failed; `primacy recoveries` shows its steps")
+    for name in sorted({step.instance for step in change.steps if step.instance} - {instance}):
+        with suppress(ConnectError):  # The change has succeeded, whatever happens to discovery.
+            await asked.client.call(DISCOVERY, "Refresh", instance=name)
     return change
 
 
-async def _refreshed(asked: Asked, instance: str, message: str) -> Envelope:
-    """Read an instance again and return it: discovery may not have read it since the change."""
-    read = (await asked.client.call(DISCOVERY, "Refresh", instance=instance)).instance
-    return Envelope((await asked.client.fleet(instance)).instance(read), message)
+def _summary(method: str, instance: str, change: recovery_pb2.TopologyChange) -> str:
+    """Return the message of a change, with the reason for each server that it has not changed."""
+    errors = [f"{left.instance}: {left.reason}" for left in change.left_out] + ([change.error] if change.error else [])
+    return f"{method}: {instance}" + (f"; {len(errors)} errors: {'; '.join(errors)}" if errors else "")
 
 
-async def _single(asked: Asked, method: str, **fields: Any) -> Any:
+async def _refreshed(asked: Asked, name: str) -> values.Values:
+    """Read an instance again and return it."""
+    instance = (await asked.client.call(DISCOVERY, "Refresh", instance=name)).instance
+    return (await asked.client.fleet(name)).instance(instance)
+
+
+async def _single(asked: Asked, method: str, **fields: Any) -> Envelope:
     instance = asked.instance()
-    await _change(asked, method, instance, **fields)
-    return await _refreshed(asked, instance, f"{method}: {instance}")
+    change = await _change(asked, method, instance, **fields)
+    return Envelope(await _refreshed(asked, instance), _summary(method, instance, change))
 
 
 def _simple(method: str, **fields: Any) -> Handler:
@@ -81,13 +115,38 @@ def _below(method: str) -> Handler:
     return handler
 
 
+def _pattern(asked: Asked) -> str:
+    """Return the text that selects replicas. A regular expression would select none, so it is refused."""
+    pattern = asked.query.get("pattern", "")
+    if _REGEX_SYNTAX & set(pattern):
+        raise BadRequest("regular expressions are not supported in `pattern`; give a part of the replicas' host:port")
+    return pattern
+
+
 async def _moved(asked: Asked, below: str) -> Any:
+    """Move the replicas of the instance in the path, and return those that were moved."""
+    source = asked.instance()
     change = await _change(
-        asked, "RelocateReplicas", asked.instance(), source=below, pattern=asked.query.get("pattern", "")
+        asked, "RelocateReplicas", source, may_lack_replicas=True, source=below, pattern=_pattern(asked)
     )
-    names = {step.instance for step in change.steps} - {below}
     fleet = await asked.client.fleet(below)
-    return Envelope(values.listed((fleet.instances[name] for name in sorted(names) if name in fleet.instances), fleet))
+    moved = {
+        step.instance
+        for step in change.steps
+        if step.source and step.state == recovery_pb2.Step.STATE_DONE and step.instance in fleet.instances
+    }
+    replicas = values.listed((fleet.instances[name] for name in sorted(moved)), fleet)
+    return Envelope(replicas, _summary("RelocateReplicas", source, change))
+
+
+async def _regroup(asked: Asked) -> Any:
+    """Move the replicas of a server below one of them, and return the key of that one."""
+    change = await _change(asked, "RegroupReplicas", asked.instance())
+    chosen = change.source
+    if not chosen:  # There is only one.
+        source, fleet = await asked.client.instance(asked.instance())
+        chosen = next((replica.endpoint for replica in fleet.replicas_of(source)), "")
+    return Envelope(values.key(chosen), _summary("RegroupReplicas", asked.instance(), change))
 
 
 async def _relocate_replicas(asked: Asked) -> Any:
@@ -102,21 +161,30 @@ async def _move_up_replicas(asked: Asked) -> Any:
 
 
 async def _repoint_replicas(asked: Asked) -> Any:
+    if asked.at(2):
+        raise BadRequest("`repoint-replicas` keeps the source; use `relocate-replicas` for another one")
     instance, fleet = await asked.client.instance(asked.instance())
-    replicas = fleet.replicas_of(instance)
+    pattern = _pattern(asked)
+    replicas = [replica for replica in fleet.replicas_of(instance) if pattern in replica.endpoint]
     for replica in replicas:
         await _change(asked, "Repoint", replica.endpoint)
-    return Envelope(values.listed(replicas, fleet))
+    return Envelope(values.listed(replicas, fleet), f"Repointed {len(replicas)} replicas of {instance.endpoint}")
 
 
 async def _delay(asked: Asked) -> Any:
     if not asked.at(2).isdecimal():
         raise BadRequest("specify a number of seconds")
-    return await _single(asked, "ChangeDelay", delay=timedelta(seconds=int(asked.at(2))))
+    seconds = int(asked.at(2))
+    return Envelope(seconds, (await _single(asked, "ChangeDelay", delay=timedelta(seconds=seconds))).message)
 
 
 async def _purge(asked: Asked) -> Any:
-    return await _single(asked, "PurgeBinaryLogs", oldest_log=asked.at(2))
+    oldest = asked.at(2)
+    if oldest == "latest":
+        oldest = (await _refreshed(asked, asked.instance()))["SelfBinlogCoordinates"]["LogFile"]
+    if not oldest:
+        raise BadRequest("name the oldest binary log to keep")
+    return await _single(asked, "PurgeBinaryLogs", oldest_log=oldest)
 
 
 async def _kill(asked: Asked) -> Any:
@@ -125,14 +193,31 @@ async def _kill(asked: Asked) -> Any:
     return await _single(asked, "KillQuery", connection_id=int(asked.at(2)))
 
 
+async def _probed(asked: Asked, method: str) -> pb.Instance:
+    """Let discovery probe the instance in the path, and return it; raise `BadRequest` if it does not respond."""
+    instance: pb.Instance = (await asked.client.call(DISCOVERY, method, instance=asked.instance())).instance
+    if not instance.reading.last_check_valid and not instance.reading.outdated:
+        raise BadRequest(f"{instance.endpoint} could not be read: {instance.reading.error or 'it does not respond'}")
+    return instance
+
+
 async def _discover(asked: Asked) -> Any:
-    instance = (await asked.client.call(DISCOVERY, "Discover", instance=asked.instance())).instance
+    instance = await _probed(asked, "Discover")
     fleet = await asked.client.fleet(instance.endpoint)
     return Envelope(fleet.instance(instance), f"Instance discovered: {instance.endpoint}")
 
 
+async def _discover_later(asked: Asked) -> Any:
+    instance = asked.instance()
+    refused = (await asked.client.call(DISCOVERY, "DiscoverMany", instances=[instance])).refused
+    if refused:
+        raise BadRequest(f"{instance} is not probed: {refused[0].reason}")
+    return Envelope({"Key": values.key(instance)}, f"Asynchronous discovery initiated for {instance}")
+
+
 async def _refresh(asked: Asked) -> Any:
-    return await _refreshed(asked, asked.instance(), "Instance refreshed")
+    instance = await _probed(asked, "Refresh")
+    return Envelope(values.key(instance.endpoint), f"Instance refreshed: {instance.endpoint}")
 
 
 async def _forget(asked: Asked) -> Any:
@@ -141,16 +226,15 @@ async def _forget(asked: Asked) -> Any:
 
 
 async def _forget_cluster(asked: Asked) -> Any:
-    await asked.client.call(DISCOVERY, "ForgetCluster", cluster=asked.hint)
+    await asked.client.call(DISCOVERY, "ForgetCluster", cluster=await asked.client.cluster(asked.hint))
     return Envelope(message=f"Cluster forgotten: {asked.hint}")
 
 
 async def _begin_downtime(asked: Asked) -> Any:
-    text = asked.at(4) or _DEFAULT_DOWNTIME
-    try:
-        duration = parse_duration(f"{text}s" if text.isdecimal() else text)
-    except ValueError as error:
-        raise BadRequest(str(error)) from None
+    match = _DURATION.fullmatch(asked.at(4) or "0")
+    if match is None:
+        raise BadRequest(f"{asked.at(4)} is not a duration such as 59s, 59m, 23h, 6d or 4w")
+    duration = timedelta(seconds=int(match[1]) * _UNITS_S[match[2]]) or None  # Zero means the default.
     instance = asked.instance()
     await asked.client.call(
         REGISTRY, "BeginDowntime", instance=instance, owner=asked.at(2), reason=asked.at(3), duration=duration
@@ -164,13 +248,23 @@ async def _begin_maintenance(asked: Asked) -> Any:
     return Envelope(values.key(instance), f"Maintenance begun: {instance}")
 
 
-def _end(method: str) -> Handler:
-    async def handler(asked: Asked) -> Any:
-        instance = asked.instance()
-        await asked.client.call(REGISTRY, method, instance=instance, owner=asked.user)
-        return Envelope(values.key(instance), f"{method}: {instance}")
+async def _end_downtime(asked: Asked) -> Any:
+    instance = asked.instance()
+    await asked.client.call_unless_gone(REGISTRY, "EndDowntime", instance=instance, owner=asked.user)
+    return Envelope(values.key(instance), f"Downtime ended: {instance}")
 
-    return handler
+
+async def _end_maintenance(asked: Asked) -> Any:
+    """End a maintenance, given its instance or its id."""
+    end = partial(asked.client.call_unless_gone, REGISTRY, "EndMaintenance", owner=asked.user)
+    if len(asked.path) == 1 and asked.at(0).isdecimal():
+        number = int(asked.at(0))
+        for maintenance in await asked.client.listed(REGISTRY, "ListMaintenances", "maintenances"):
+            if maintenance.maintenance_id == number and maintenance.instance:
+                await end(instance=maintenance.instance, maintenance_id=number)
+        return Envelope(number, f"Maintenance ended: {number}")
+    await end(instance=asked.instance())
+    return Envelope(values.key(asked.instance()), f"Maintenance ended: {asked.instance()}")
 
 
 async def _register_candidate(asked: Asked) -> Any:
@@ -179,49 +273,68 @@ async def _register_candidate(asked: Asked) -> Any:
         rule = pb.PromotionRule.Value(name)
     except ValueError:
         raise BadRequest(f"{asked.at(2)} is none of must, prefer, neutral, prefer_not, must_not") from None
-    await asked.client.call(REGISTRY, "SetPromotionRule", instance=instance, rule=rule, owner=asked.user)
+    await asked.client.call(
+        REGISTRY, "SetPromotionRule", instance=instance, rule=rule, expire_after=_LIFETIME, owner=asked.user
+    )
     return Envelope(values.key(instance), f"Registered candidate: {instance}")
 
 
+def _tag_of(asked: Asked, index: int) -> TagTerm:
+    """Return the tag in the query, or in the path from an index on."""
+    tag = TagTerm.parse(asked.query.get("tag") or "=".join(asked.path[index : index + 2]))
+    if tag.negated:
+        raise BadRequest("only `tagged` accepts a negated tag")
+    return tag
+
+
 async def _tag(asked: Asked) -> Any:
-    name, _, value = (asked.query.get("tag") or "=".join(asked.path[2:4])).partition("=")
-    instance = asked.instance()
-    await asked.client.call(REGISTRY, "SetTag", instance=instance, name=name, value=value, owner=asked.user)
-    return Envelope(values.key(instance), f"{instance} tagged with {name}")
+    instance, tag = asked.instance(), _tag_of(asked, 2)
+    await asked.client.call(REGISTRY, "SetTag", instance=instance, name=tag.name, value=tag.value, owner=asked.user)
+    return Envelope(values.key(instance), f"{instance} tagged with {tag.name}")
+
+
+async def _untagged(asked: Asked, tag: TagTerm, instance: str | None) -> Envelope:
+    """Remove a tag from an instance, or from all (None), if it has the given value; return those that had it."""
+    newest = registry_pb2.READ_CONSISTENCY_LINEARIZABLE
+    tags = await asked.client.listed(
+        REGISTRY, "ListTags", "tags", instance=instance, name=tag.name, value=tag.value, consistency=newest
+    )
+    for stored in tags:
+        await asked.client.call_unless_gone(
+            REGISTRY, "DeleteTag", instance=stored.instance, name=tag.name, owner=asked.user
+        )
+    return Envelope([values.key(stored.instance) for stored in tags], f"{tag.name} removed from {len(tags)} instances")
 
 
 async def _untag(asked: Asked) -> Any:
-    name = (asked.query.get("tag") or asked.at(2)).partition("=")[0]
-    instance = asked.instance()
-    await asked.client.call(REGISTRY, "DeleteTag", instance=instance, name=name, owner=asked.user)
-    return Envelope([values.key(instance)], f"{name} removed")
+    return await _untagged(asked, _tag_of(asked, 2), asked.instance())
 
 
 async def _untag_all(asked: Asked) -> Any:
-    text = asked.query.get("tag") or "=".join(filter(None, asked.path[:2]))
-    endpoints = await tagged(asked.client, text)
-    for target in endpoints:
-        await asked.client.call(REGISTRY, "DeleteTag", instance=target, name=text.partition("=")[0], owner=asked.user)
-    return Envelope([values.key(target) for target in endpoints], f"{text} removed from {len(endpoints)} instances")
+    tag = _tag_of(asked, 0)
+    if tag.value is None:
+        raise BadRequest(f"`untag-all` needs a value: {tag.name}=VALUE, or {tag.name}= for the empty one")
+    return await _untagged(asked, tag, None)
 
 
 async def _submit_pool(asked: Asked) -> Any:
-    pairs = [name.strip().rpartition(":") for name in asked.query.get("instances", "").split(",") if name.strip()]
-    members = [endpoint(host, port) for host, _, port in pairs]
+    pool, names = asked.at(0), asked.query.get("instances", "").split(",")
+    members = [str(InstanceKey.parse(name)) for name in names if name.strip()]
     if members:
-        await asked.client.call(REGISTRY, "SetPool", name=asked.at(0), instances=members, owner=asked.user)
+        await asked.client.call(
+            REGISTRY, "SetPool", name=pool, instances=members, expire_after=_LIFETIME, owner=asked.user
+        )
     else:
-        await asked.client.call(REGISTRY, "DeletePool", name=asked.at(0), owner=asked.user)
-    return Envelope(asked.at(0), f"Applied {asked.at(0)} pool instances")
+        await asked.client.call_unless_gone(REGISTRY, "DeletePool", name=pool, owner=asked.user)
+    return Envelope(pool, f"Applied {pool} pool instances")
 
 
 async def _set_alias(asked: Asked) -> Any:
-    fleet = await asked.client.fleet(asked.hint)
-    if not fleet.clusters:
-        raise BadRequest(f"{asked.hint} is not known")
-    alias = asked.query.get("alias", "")
+    cluster_id, alias = next(iter((await one_cluster(asked)).clusters)), asked.query.get("alias", "")
+    names = await asked.client.listed(REGISTRY, "ListClusterNames", "cluster_names")
+    domain = next((name.domain for name in names if name.cluster_id == cluster_id), "")
     await asked.client.call(
-        REGISTRY, "SetClusterName", cluster_id=next(iter(fleet.clusters)), alias=alias, owner=asked.user
+        REGISTRY, "SetClusterName", cluster_id=cluster_id, alias=alias, domain=domain, owner=asked.user
     )
     return Envelope(alias, f"Cluster {asked.hint} now has alias {alias}")
 
@@ -253,30 +366,36 @@ def _answers_again(recovery: recovery_pb2.Recovery) -> bool:
     return not recovery.HasField("end_time") or time.time() - recovery.end_time.ToSeconds() < _SECOND_CALL_S
 
 
-async def _recover(asked: Asked) -> Any:
+async def _recover(asked: Asked, *, skip_hooks: bool = False) -> Any:
     """Start the recovery for a finding. `orchestrator-client` calls this twice, and gets the same recovery."""
-    failed = asked.instance()
+    if asked.at(2):
+        raise BadRequest("`recover` chooses the successor itself; use `force-master-takeover` to name one")
+    failed, skip_hooks = asked.instance(), skip_hooks or asked.query.get("skipProcesses") == "true"
     by_finding = (recovery for recovery in await recoveries(asked, instance=failed) if recovery.orchestrator_code)
     newest = next((recovery for recovery in by_finding if recovery.instance == failed), None)
     if newest is not None and _answers_again(newest):
         started = newest
     else:
-        started = (await asked.client.call(RECOVERY, "StartRecovery", instance=failed, owner=asked.user)).recovery
+        fields = {"instance": failed, "skip_hooks": skip_hooks, "owner": asked.user}
+        started = (await asked.client.call(RECOVERY, "StartRecovery", **fields)).recovery
     ended = await _ended(asked, started)
-    return Envelope(ended.details["SuccessorKey"], ended.message)
+    return Envelope(ended.details["SuccessorKey"] or values.key(failed), ended.message)
 
 
-def _cluster_and_target(path: list[str]) -> tuple[str, str | None]:
+def _cluster_and_target(path: Sequence[str]) -> tuple[str, str | None]:
     """Return the cluster, named by a hint or by host and port, and the designated instance after it, if any."""
     size = 1 if len(path) % 2 else 2
     return hint_of(path[:size]), endpoint(path[size], path[size + 1]) if len(path) > size + 1 else None
 
 
-def _takeover(method: str, **fields: Any) -> Handler:
+def _takeover(method: str, *, needs_target: bool = False, **fields: Any) -> Handler:
     """Return a handler for a planned or forced change of the primary."""
 
     async def handler(asked: Asked) -> Any:
-        cluster, target = _cluster_and_target([part for part in asked.path if part])
+        hint, target = _cluster_and_target(asked.path)
+        if needs_target and target is None:
+            raise BadRequest("name the new primary, or use `force-master-failover`")
+        cluster = await asked.client.cluster(hint)
         started = await asked.client.call(
             RECOVERY, method, cluster=cluster, target=target, owner=asked.user, reason=_REASON, **fields
         )
@@ -285,23 +404,29 @@ def _takeover(method: str, **fields: Any) -> Handler:
     return handler
 
 
-async def _acknowledge(asked: Asked) -> Any:
-    parts, comment = [part for part in asked.path if part], asked.query.get("comment", "")
-    match parts:
-        case ["cluster", "alias", cluster] | ["cluster", cluster]:
-            which: Mapping[str, Any] = {"cluster": cluster}
-        case ["cluster", host, port]:
-            which = {"cluster": hint_of((host, port))}
-        case ["instance", host, port]:
-            which = {"instance": endpoint(host, port)}
-        case ["uid", recovery_id] | [recovery_id]:
-            which = {"recovery_id": await recovery_id_of(asked, recovery_id)}
-        case _:
-            which = {"all": True}
+async def _acknowledged(asked: Asked, details: Any, **which: Any) -> Envelope:
+    comment = asked.query.get("comment", "")
     if not comment:
         raise BadRequest("an acknowledgement needs a comment")
     response = await asked.client.call(RECOVERY, "Acknowledge", owner=asked.user, comment=comment, **which)
-    return Envelope(response.count, f"Acknowledged {response.count} recoveries")
+    return Envelope(details, f"Acknowledged {response.count} recoveries")
+
+
+async def _acknowledge(asked: Asked) -> Any:
+    match asked.path:
+        case ["cluster", _, *_]:
+            fleet = await one_cluster(replace(asked, path=asked.path[1:]))
+            cluster_id = next(iter(fleet.clusters))
+            return await _acknowledged(asked, fleet.cluster_name(cluster_id), cluster=cluster_id)
+        case ["instance", _, _]:
+            return await _acknowledged(asked, values.key(asked.instance(1)), instance=asked.instance(1))
+        case ["uid", name] | [name]:
+            return await _acknowledged(asked, name, recovery_id=await recovery_id_of(asked, name))
+    raise BadRequest("name a cluster, an instance or a recovery, or use `ack-all-recoveries`")
+
+
+async def _acknowledge_all(asked: Asked) -> Any:
+    return await _acknowledged(asked, asked.query.get("comment"), all=True)
 
 
 def _switch(value: str, word: str) -> Handler:
@@ -316,14 +441,33 @@ def _switch(value: str, word: str) -> Handler:
     return handler
 
 
-async def _yield(asked: Asked) -> Any:
-    """Make a member the leader, given its host or name."""
-    for member in (await group(asked)).members:
-        hosts = {member.raft_endpoint, member.api_endpoint}
-        if asked.at(0) in {member.name, *hosts, *(host.rpartition(":")[0] for host in hosts)}:
-            await asked.client.call(GROUP, "TransferLeadership", member_id=member.member_id)
-            return Envelope(member.name, f"{member.name} becomes the leader")
-    raise BadRequest(f"no member has the name or host {asked.at(0)}")
+async def _lead(asked: Asked, status: consensus_pb2.GetStatusResponse, members: Sequence[consensus_pb2.Member]) -> str:
+    """Make the first of some members the leader, unless one of them is; return a sentence about it."""
+    if any(member.member_id == status.leader.member_id for member in members):
+        return f"{status.leader.name} is the leader"
+    await asked.client.call(GROUP, "TransferLeadership", member_id=members[0].member_id)
+    return f"{members[0].name} becomes the leader"
+
+
+async def _yield(asked: Asked, *, by_hint: bool = False) -> Any:
+    """Make a member the leader, given its name, host or endpoint; `by_hint`: a part of one will do if none is equal."""
+    status, text = await group(asked), asked.at(0)
+    equal, similar = [], []
+    for member in status.members:
+        endpoints = (member.raft_endpoint, member.api_endpoint)
+        names = (member.name, *endpoints, *(name.rpartition(":")[0] for name in endpoints))
+        if text in names:
+            equal.append(member)
+        elif by_hint and any(text in name for name in names):
+            similar.append(member)
+    if not text or not (equal or similar):
+        raise BadRequest(f"no member has the name or host {text}; `primacy consensus status` lists them")
+    return Envelope(text, await _lead(asked, status, equal or similar))
+
+
+async def _grab_election(asked: Asked) -> Any:
+    status = await group(asked)
+    return Envelope(message=await _lead(asked, status, [status.member]))
 
 
 async def _reelect(asked: Asked) -> Any:
@@ -345,7 +489,10 @@ ACTIONS: Final[Mapping[str, Handler]] = {
     "move-up": _simple("MoveUp"),
     "repoint": _below("Repoint"),
     "make-co-master": _simple("MakeCoPrimary"),
-    "take-siblings": _simple("TakeSiblings"),
+    "take-siblings": _simple("TakeSiblings", may_lack_replicas=True),
+    "take-master": _simple("TakeSource"),
+    "regroup-replicas": _regroup,
+    "regroup-replicas-gtid": _regroup,
     "relocate-replicas": _relocate_replicas,
     "move-replicas-gtid": _relocate_replicas,
     "move-up-replicas": _move_up_replicas,
@@ -373,14 +520,14 @@ ACTIONS: Final[Mapping[str, Handler]] = {
     "purge-binary-logs": _purge,
     "kill-query": _kill,
     "discover": _discover,
-    "async-discover": _discover,
+    "async-discover": _discover_later,
     "refresh": _refresh,
     "forget": _forget,
     "forget-cluster": _forget_cluster,
     "begin-downtime": _begin_downtime,
-    "end-downtime": _end("EndDowntime"),
+    "end-downtime": _end_downtime,
     "begin-maintenance": _begin_maintenance,
-    "end-maintenance": _end("EndMaintenance"),
+    "end-maintenance": _end_maintenance,
     "register-candidate": _register_candidate,
     "tag": _tag,
     "untag": _untag,
@@ -388,19 +535,19 @@ ACTIONS: Final[Mapping[str, Handler]] = {
     "submit-pool-instances": _submit_pool,
     "set-cluster-alias": _set_alias,
     "recover": _recover,
-    "recover-lite": _recover,
+    "recover-lite": partial(_recover, skip_hooks=True),
     "graceful-master-takeover": _takeover("StartSwitchover", start_replication=False),
     "graceful-master-takeover-auto": _takeover("StartSwitchover", start_replication=True, choose_target=True),
     "force-master-failover": _takeover("StartFailover"),
-    "force-master-takeover": _takeover("StartFailover"),
+    "force-master-takeover": _takeover("StartFailover", needs_target=True),
     "ack-recovery": _acknowledge,
-    "ack-all-recoveries": _acknowledge,
+    "ack-all-recoveries": _acknowledge_all,
     "disable-global-recoveries": _switch("off", "disabled"),
     "enable-global-recoveries": _switch("on", "enabled"),
     "raft-yield": _yield,
-    "raft-yield-hint": _yield,
+    "raft-yield-hint": partial(_yield, by_hint=True),
     "reelect": _reelect,
-    "grab-election": _reelect,
+    "grab-election": _grab_election,
     "reset-hostname-resolve-cache": _clear_names,
 }
 """By the name of the route, in which `replica` stands for `slave`."""

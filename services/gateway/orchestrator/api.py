@@ -28,9 +28,18 @@ _INSTEAD: Final = {
         ),
         _PSEUDO_GTID,
     ),
-    "take-master": "use `graceful-master-takeover-auto`, or `primacy switchover`",
-    "regroup-replicas": "use `relocate-replicas`, or `recover` if the source is dead",
+    "regroup-replicas-bls": "binlog servers are not supported; use `regroup-replicas`",
+    "make-master": "use `force-master-takeover`",
+    "make-local-master": "use `take-siblings` and `move-up`, or `take-master`",
+    "change-master-credentials": "run CHANGE REPLICATION SOURCE on the server; re-points keep the account",
     "gtid-errant-reset-master": "it would discard the binary log; use `primacy rebuild`",
+    "locate-gtid-errant": "use `primacy errant export`, which writes the transactions to files",
+    "reload-configuration": "restart the node to apply its settings; those of the group take effect at once",
+    "automated-recovery-filters": "use `primacy policy show`",
+    "replication-analysis-changelog": "use `primacy findings --changes`",
+    "hostname-resolve-cache": "use `primacy host list`",
+    "raft-add-peer": "use `primacy consensus add`",
+    "raft-remove-peer": "use `primacy consensus remove`",
     "flush-binary-logs": "run FLUSH BINARY LOGS on the server",
     "register-hostname-unresolve": _VIRTUAL_NAMES,
     "deregister-hostname-unresolve": _VIRTUAL_NAMES,
@@ -39,7 +48,7 @@ _INSTEAD: Final = {
 _NOTHING_TO_DO: Final = {
     "submit-masters-to-kv-stores": "primacy updates key-value stores itself after each change, and repairs them",
     "snapshot-topologies": "primacy records each change of a topology itself",
-    "reload-configuration": "settings of the group take effect at once",
+    "raft-snapshot": "members take snapshots themselves",
 }
 
 
@@ -57,8 +66,8 @@ def _route(path: str) -> tuple[str, list[str]]:
 
     `orchestrator-client` ends each part that it encodes with a line feed.
     """
-    name, *parts = path.removeprefix(PREFIX).split("/")
-    name = name.replace("enslave", "take").replace("slave", "replica")
+    name, *parts = path.removeprefix(PREFIX).rstrip("/").split("/")
+    name = name.replace("enslave", "take").replace("slave", "replica").replace("sync-source", "sync-master")
     return name, [unquote(part).strip() for part in parts]
 
 
@@ -78,15 +87,19 @@ class OrchestratorApi:
         if name in _NOTHING_TO_DO:
             return _envelope("OK", _NOTHING_TO_DO[name], [])
         if handler is None:
-            unknown = "agents are not supported" if "agent" in name or "seed" in name else f"there is no /api/{name}"
-            return _envelope("ERROR", _INSTEAD.get(name, unknown), None)
+            return error_response(_advice(name))
         query = {key: value.strip() for key, value in request.query.items()}
         try:
             result = await handler(Asked(self._client, parts, query, user))
         except BadRequest as error:
-            return _envelope("ERROR", str(error), None)
+            return error_response(str(error))
         except ConnectError as error:
-            return _envelope("ERROR", error.message, None)
+            return error_response(error.message)
+        except (ValueError, OverflowError) as error:  # A value of the request does not fit its field.
+            return error_response(f"invalid request: {error}")
+        except Exception:  # The client repeats a request whose response is not JSON, even one that changes a server.
+            log.exception("request.failed", extra={"path": request.path})
+            return error_response("internal error; the log of the gateway shows it")
         if isinstance(result, Envelope):
             return _envelope("OK" if result.ok else "ERROR", result.message, result.details)
         return Response.of_json(result)
@@ -103,6 +116,20 @@ class OrchestratorApi:
             case "lb-check" | "_ping":
                 return Response.of_json("OK")
         return None
+
+
+def _advice(name: str) -> str:
+    """Return what to use instead of a route that is not supported."""
+    if name in _INSTEAD:
+        return _INSTEAD[name]
+    if "agent" in name or "seed" in name:
+        return "orchestrator's agents are not supported; `primacy rebuild` copies a server"
+    return "read the metrics at /metrics" if "metrics" in name else f"there is no /api/{name}"
+
+
+def error_response(message: str, status: int = 500) -> Response:
+    """Return an error. `orchestrator-client` ignores the HTTP status, and fails only if `Code` is `ERROR`."""
+    return Response.of_json({"Code": "ERROR", "Message": message, "Details": None}, status)
 
 
 def _envelope(code: str, message: str, details: Any) -> Response:

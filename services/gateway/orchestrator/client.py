@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 from uuid import uuid4
 
+from connectrpc.code import Code
 from connectrpc.errors import ConnectError
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator.values import Inventory, host_port
 from services.gateway.rpc import Calls, Method, error_json
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import DEFAULT_PORT, InstanceKey
 
 DISCOVERY: Final = "discovery.v1.DiscoveryService"
 ANALYSIS: Final = "analysis.v1.AnalysisService"
@@ -50,10 +52,13 @@ def hint_of(parts: Sequence[str]) -> str:
     return host_port(*parts) if len(parts) == 2 else "".join(parts)
 
 
+def _details(error: ConnectError) -> list[Mapping[str, Any]]:
+    return [detail.get("debug", {}) for detail in error_json(error).get("details", ())]
+
+
 def refusal_of(error: ConnectError) -> str:
     """Return why a change of the topology was refused; empty for other errors."""
-    details = error_json(error).get("details", ())
-    refusals = (detail.get("debug", {}).get("metadata", {}).get("refusal", "") for detail in details)
+    refusals = (detail.get("metadata", {}).get("refusal", "") for detail in _details(error))
     return next(filter(None, refusals), "")
 
 
@@ -82,15 +87,36 @@ class ServiceClient:
                 break
         return collected
 
-    async def fleet(self, hint: str = "") -> Inventory:
-        """Return the topology of a cluster, named by alias, id or a member; of all for an empty hint."""
-        return Inventory((await self.call(DISCOVERY, "GetTopology", cluster=hint)).snapshot)
+    async def call_unless_gone(self, service: str, method_name: str, /, **fields: Any) -> None:
+        """Delete or end something; as in orchestrator, it is no error if it does not exist."""
+        try:
+            await self.call(service, method_name, **fields)
+        except ConnectError as error:
+            if not any(detail.get("reason") == "ITEM_UNKNOWN" for detail in _details(error)):
+                raise
 
-    async def instance(self, wanted: str) -> tuple[pb.Instance, Inventory]:
-        name = wanted
+    async def fleet(self, hint: str = "") -> Inventory:
+        """Return the topology of a cluster; of all for an empty hint.
+
+        Args:
+            hint: An alias, an id, or a member, whose port may be omitted if it is the default.
+        """
+        try:
+            return Inventory((await self.call(DISCOVERY, "GetTopology", cluster=hint)).snapshot)
+        except ConnectError as error:
+            if error.code is Code.NOT_FOUND and hint and ":" not in hint:
+                with suppress(ConnectError):
+                    return await self.fleet(f"{hint}:{DEFAULT_PORT}")
+            raise
+
+    async def cluster(self, hint: str) -> str:
+        """Return a name of a cluster that all services accept, given a hint as for `fleet`; empty for an empty one."""
+        return hint if not hint or ":" in hint else next(iter((await self.fleet(hint)).clusters), hint)
+
+    async def instance(self, name: str) -> tuple[pb.Instance, Inventory]:
         fleet = await self.fleet(name)
         instance = fleet.instances.get(name) or next(
-            (instance for instance in fleet.instances.values() if wanted in instance.other_endpoints), None
+            (instance for instance in fleet.instances.values() if name in instance.other_endpoints), None
         )
         if instance is None:
             raise BadRequest(f"{name} is not known")

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from connectrpc.errors import ConnectError
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import consensus_pb2
+from primacy.consensus.v1 import consensus_pb2, registry_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
@@ -28,9 +31,10 @@ from services.gateway.orchestrator.client import (
     endpoint,
     hint_of,
 )
+from services.gateway.orchestrator.tree import table, tree
 from services.shared.topology.convert import key_from_proto
 
-_MOST_OSC: Final = 4
+_OSC_PER_LEVEL: Final = 2
 _RECENT: Final = 200
 _PAGE: Final = 20
 _HEALTH_S: Final = 3.0
@@ -51,7 +55,7 @@ class Asked:
     """A request.
 
     Attributes:
-        path: The parts of the path after the name of the route.
+        path: The parts of the path after the name of the route, without empty ones at the end.
     """
 
     client: ServiceClient
@@ -69,8 +73,8 @@ class Asked:
     @property
     def hint(self) -> str:
         """The cluster that the path names: an alias, an id, `host:port`, or `host/port`."""
-        parts = [part for part in self.path if part]
-        if parts and parts[0] in {"alias", "instance"}:
+        parts = self.path
+        if len(parts) > 1 and parts[0] in {"alias", "instance", "cluster"}:
             parts = parts[1:]
         return hint_of(parts[:2])
 
@@ -89,11 +93,11 @@ async def _replicas(asked: Asked) -> Any:
 
 
 async def _cluster(asked: Asked) -> Any:
-    fleet = await _one(asked)
+    fleet = await one_cluster(asked)
     return values.listed(fleet.instances.values(), fleet)
 
 
-async def _one(asked: Asked) -> values.Inventory:
+async def one_cluster(asked: Asked) -> values.Inventory:
     if not asked.hint:
         raise BadRequest("name a cluster")
     fleet = await asked.client.fleet(asked.hint)
@@ -102,22 +106,55 @@ async def _one(asked: Asked) -> values.Inventory:
     return fleet
 
 
+async def _automated(client: ServiceClient) -> Callable[[str], bool]:
+    """Return a test whether the policy of a cluster id permits automatic recoveries; unknown counts as no."""
+    acts: dict[str, bool] = {}
+    with suppress(ConnectError, TimeoutError):
+        async with asyncio.timeout(_HEALTH_S):
+            policies = await client.listed(REGISTRY, "ListPolicies", "policies")
+            # The fleet is last, so that its mode is not reported for a cluster whose own is unknown.
+            for cluster_id in (*(policy.cluster_id for policy in policies if policy.cluster_id and policy.mode), ""):
+                with suppress(ConnectError):
+                    acts[cluster_id] = False
+                    policy = (await client.call(RECOVERY, "GetPolicy", cluster=cluster_id)).effective
+                    acts[cluster_id] = policy.mode == registry_pb2.Policy.MODE_ACT
+    return lambda cluster_id: acts.get(cluster_id, acts.get("", False))
+
+
 async def _cluster_info(asked: Asked) -> Any:
-    fleet = await _one(asked)
-    return fleet.cluster(next(iter(fleet.clusters)))
+    fleet, automated = await one_cluster(asked), await _automated(asked.client)
+    cluster_id = next(iter(fleet.clusters))
+    return fleet.cluster(cluster_id, automated=automated(cluster_id))
 
 
 async def _primary(asked: Asked) -> Any:
-    fleet = await _one(asked)
+    fleet = await one_cluster(asked)
     primaries = fleet.primaries()
     if not primaries:
         raise BadRequest(f"{asked.hint} has no primary")
     return fleet.instance(primaries[0])
 
 
-async def _primaries(asked: Asked) -> Any:
+async def _writable_primaries(asked: Asked) -> Any:
     fleet = await asked.client.fleet()
-    return values.listed(fleet.primaries(), fleet)
+    writable = (primary for primary in fleet.primaries() if primary.HasField("read_only") and not primary.read_only)
+    return values.listed(writable, fleet)
+
+
+async def _instance_keys(asked: Asked) -> Any:
+    return [values.key(name) for name in (await asked.client.fleet()).instances]
+
+
+async def _promotion_rules(asked: Asked) -> Any:
+    return [
+        {
+            **values.key(rule.instance),
+            "PromotionRule": values.rule_name(rule.rule),
+            "LastSuggestedString": values.time_text(rule.written.write_time),
+            "PromotionRuleExpiry": values.time_text(rule.expire_time) if rule.HasField("expire_time") else "",
+        }
+        for rule in await asked.client.listed(REGISTRY, "ListPromotionRules", "promotion_rules")
+    ]
 
 
 async def _clusters(asked: Asked) -> Any:
@@ -126,16 +163,16 @@ async def _clusters(asked: Asked) -> Any:
 
 
 async def _clusters_info(asked: Asked) -> Any:
-    fleet = await asked.client.fleet()
-    return [fleet.cluster(cluster) for cluster in fleet.clusters]
+    fleet, automated = await asked.client.fleet(), await _automated(asked.client)
+    return [fleet.cluster(cluster_id, automated=automated(cluster_id)) for cluster_id in fleet.clusters]
 
 
-def _selected(chosen: Callable[[pb.Instance, Asked], bool]) -> Handler:
+def _selected(chosen: Callable[[pb.Instance], bool]) -> Handler:
     """Return a handler for the instances of a cluster, or of all, that meet a condition."""
 
     async def handler(asked: Asked) -> Any:
         fleet = await asked.client.fleet(asked.hint)
-        return values.listed((instance for instance in fleet.instances.values() if chosen(instance, asked)), fleet)
+        return values.listed((instance for instance in fleet.instances.values() if chosen(instance)), fleet)
 
     return handler
 
@@ -143,71 +180,92 @@ def _selected(chosen: Callable[[pb.Instance, Asked], bool]) -> Handler:
 async def _search(asked: Asked) -> Any:
     text = (asked.query.get("s") or asked.at(0)).lower()
     fleet = await asked.client.fleet()
-    instances = [
-        instance
-        for instance in fleet.instances.values()
-        if text in f"{instance.endpoint} {instance.alias} {instance.version} {instance.hostname}".lower()
-        or text in fleet.clusters.get(instance.cluster_id, pb.Cluster()).alias.lower()
-    ]
-    return values.listed(instances, fleet)
+
+    def matches(instance: pb.Instance) -> bool:
+        cluster = fleet.clusters.get(instance.cluster_id, pb.Cluster())
+        names = (instance.endpoint, instance.alias, instance.hostname, cluster.alias, cluster.primary)
+        texts = (*names, instance.version, instance.version_comment)
+        return text == str(instance.server_id) or any(text in searched.lower() for searched in texts)
+
+    return values.listed(filter(matches, fleet.instances.values()), fleet)
 
 
 async def _osc(asked: Asked) -> Any:
-    """Return the replicas whose lag represents the cluster, those with replicas first."""
-    fleet = await _one(asked)
+    """Return responding replicas whose lag represents the cluster, for online schema changes.
+
+    These are the two intermediate primaries with the most replicas, and the two replicas that lag most below each of
+    them, on the first level, and on the third.
+    """
+    fleet = await one_cluster(asked)
     replicas = [
-        instance for instance in fleet.instances.values() if instance.channels and not instance.HasField("downtime")
+        instance
+        for instance in fleet.instances.values()
+        if values.channels_in_use(instance) and instance.reading.last_check_valid and not instance.HasField("downtime")
     ]
-    replicas.sort(key=lambda replica: len(fleet.replicas_of(replica)), reverse=True)
-    return values.listed(replicas[:_MOST_OSC], fleet)
+    replicas.sort(key=lambda replica: -(values.lag_s(replica) or 0))
+    first, third = ([replica for replica in replicas if replica.depth == depth] for depth in (1, 3))
+    intermediates = sorted(filter(fleet.replicas_of, first), key=lambda replica: -len(fleet.replicas_of(replica)))
+    below = (
+        [replica for replica in replicas if replica.channels[0].source == intermediate.endpoint]
+        for intermediate in intermediates[:_OSC_PER_LEVEL]
+    )
+    levels = (intermediates, *below, first, third)
+    chosen = {replica.endpoint: replica for level in levels for replica in level[:_OSC_PER_LEVEL]}
+    return values.listed(chosen.values(), fleet)
 
 
-def _topology(describe: Callable[[pb.Instance], str], separator: str = " ") -> Handler:
+def _topology(render: Callable[[values.Inventory], str]) -> Handler:
     async def handler(asked: Asked) -> Any:
-        return Envelope(values.tree(await _one(asked), describe, separator), "Topology for cluster " + asked.hint)
+        return Envelope(render(await one_cluster(asked)), f"Topology for cluster {asked.hint}")
 
     return handler
 
 
 async def _analysis(asked: Asked) -> Any:
+    """Return failures and structure warnings: all, or those of a cluster or an instance."""
+    fleet, automated = await asked.client.fleet(asked.hint), await _automated(asked.client)
+    cluster = next(iter(fleet.clusters), asked.hint) if asked.hint else ""
     findings = await asked.client.listed(
-        ANALYSIS, "ListFindings", "findings", cluster=asked.hint, min_severity="SEVERITY_INFO"
+        ANALYSIS, "ListFindings", "findings", cluster=cluster, min_severity="SEVERITY_INFO"
     )
-    fleet = await asked.client.fleet(asked.hint)
-    return Envelope([values.analysis(finding, fleet) for finding in findings if finding.orchestrator_code], "Analysis")
+    entries = [
+        values.analysis(finding, fleet, automated=automated(finding.cluster_id))
+        for finding in findings
+        if finding.orchestrator_code not in {"", values.NO_PROBLEM} or finding.orchestrator_warnings
+        if asked.at(0) != "instance" or finding.instance == asked.instance(1)
+    ]
+    return Envelope(entries, "Analysis")
 
 
 async def _can_replicate(asked: Asked) -> Any:
-    """Plan the move without making it."""
+    """Plan the move without making it. As in orchestrator, a negative answer is an error."""
     below = asked.instance(2)
     planned = await asked.client.call(
         TOPOLOGY, "Relocate", instance=asked.instance(), source=below, validate_only=True, owner=asked.user
     )
-    already = planned.change.refusal == change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO
-    refusal = "" if already else planned.change.refusal_reason
-    return Envelope(values.key(below), f"false: {refusal}" if refusal else "true")
-
-
-async def _errant(asked: Asked) -> Any:
-    instance, _ = await asked.client.instance(asked.instance())
-    if not instance.errant_gtid_set:
-        raise BadRequest(f"{instance.endpoint} has no errant transactions")
-    raise BadRequest(
-        f"binary logs are not searched; errant transactions are {instance.errant_gtid_set}: mysqlbinlog --include-gtids"
-    )
+    if planned.change.refusal and planned.change.refusal != change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO:
+        raise BadRequest(planned.change.refusal_reason)
+    return Envelope(values.key(below), "true")
 
 
 async def _restart_statements(asked: Asked) -> Any:
+    """Return a statement between those that stop the running replication threads and start them again."""
     instance, _ = await asked.client.instance(asked.instance())
-    query = asked.query.get("q", "")
-    runs = any(pb.THREAD_STATE_ON in (channel.io_state, channel.sql_state) for channel in instance.channels)
+    channel = next(iter(instance.channels), pb.ReplicationChannel())
+    states = {"IO_THREAD": channel.io_state, "SQL_THREAD": channel.sql_state}
+    threads = [name for name, state in states.items() if state in {pb.THREAD_STATE_ON, pb.THREAD_STATE_CONNECTING}]
     word = "SLAVE" if instance.flavor == pb.FLAVOR_MARIADB or instance.version.startswith("5.") else "REPLICA"
-    return Envelope([f"STOP {word}", query, f"START {word}"] if runs else [query])
+    statements = (
+        *(f"STOP {word} {thread}" for thread in threads),
+        asked.query.get("q", "").rstrip(";"),
+        *(f"START {word} {thread}" for thread in reversed(threads)),
+    )
+    return Envelope([f"{statement};" for statement in statements if statement], f"statements for {instance.endpoint}")
 
 
 async def _tags(asked: Asked) -> Any:
     tags = await asked.client.listed(REGISTRY, "ListTags", "tags", instance=asked.instance())
-    return [values.tag_text(tag) for tag in tags]
+    return [f"{tag.name}={tag.value}" for tag in tags]
 
 
 async def _tag_value(asked: Asked) -> Any:
@@ -218,42 +276,76 @@ async def _tag_value(asked: Asked) -> Any:
     return tags[0].value
 
 
-async def tagged(client: ServiceClient, text: str) -> list[str]:
-    """Return the instances that have all tags of a list such as `role=backup,old`; `~old` = that do not have it.
+@dataclass(frozen=True, slots=True)
+class TagTerm:
+    """`name`, or `name=value`; negated by `~` or `!` before it."""
 
-    Raises:
-        BadRequest: It names no tag that an instance must have.
-    """
-    chosen: set[str] | None = None
-    excluded: set[str] = set()
-    for part in filter(None, (term.strip() for term in text.split(","))):
-        name, equals, value = part.lstrip("~").partition("=")
-        wanted = {"value": value} if equals else {}
-        tags = await client.listed(REGISTRY, "ListTags", "tags", name=name, **wanted)
-        having = {tag.instance for tag in tags}
-        if part.startswith("~"):
-            excluded |= having
-        else:
-            chosen = having if chosen is None else chosen & having
-    if chosen is None:
-        raise BadRequest("name a tag")
-    return sorted(chosen - excluded, key=key_from_proto)
+    name: str
+    value: str | None
+    negated: bool
+
+    @classmethod
+    def parse(cls, text: str) -> TagTerm:
+        """Parse a term, or raise `BadRequest` if it has no name."""
+        name, equals, value = text.strip().partition("=")
+        negated = name.startswith(("~", "!"))
+        name = (name[1:] if negated else name).strip()
+        if not name:
+            raise BadRequest("name a tag, as `name` or `name=value`")
+        return cls(name, value if equals else None, negated)
+
+
+async def _matching(client: ServiceClient, term: TagTerm) -> set[str]:
+    """Return the instances that match a term. `~name=value` needs the tag with another value, `~name` its absence."""
+    tags = await client.listed(REGISTRY, "ListTags", "tags", name=term.name)
+    if term.value is not None:
+        return {tag.instance for tag in tags if (tag.value == term.value) != term.negated}
+    having = {tag.instance for tag in tags}
+    return (await client.fleet()).instances.keys() - having if term.negated else having
 
 
 async def _tagged(asked: Asked) -> Any:
-    return [values.key(endpoint) for endpoint in await tagged(asked.client, asked.query.get("tag", ""))]
+    """Return the instances that match all terms of a list such as `role=backup,~old`."""
+    matches = [await _matching(asked.client, TagTerm.parse(text)) for text in asked.query.get("tag", "").split(",")]
+    return [values.key(name) for name in sorted(set.intersection(*matches), key=key_from_proto)]
+
+
+async def _pools(asked: Asked) -> tuple[dict[str, list[pb.Instance]], values.Inventory]:
+    """Return the instances of the cluster in the path by pool: of the pool in the path, or of all."""
+    fleet = await asked.client.fleet(asked.at(0))
+    pools: dict[str, list[pb.Instance]] = {}
+    for instance in fleet.instances.values():
+        for pool in instance.pools:
+            if asked.at(1) in {"", pool}:
+                pools.setdefault(pool, []).append(instance)
+    return pools, fleet
+
+
+def _responding(pools: Mapping[str, Sequence[pb.Instance]]) -> list[pb.Instance]:
+    members = {instance.endpoint: instance for instances in pools.values() for instance in instances}
+    return [instance for instance in members.values() if instance.reading.last_check_valid]
+
+
+async def _pool_keys(asked: Asked) -> Any:
+    pools, _ = await _pools(asked)
+    keys = {pool: [values.key(instance.endpoint) for instance in instances] for pool, instances in pools.items()}
+    return Envelope(keys, "Pool instances")
 
 
 async def _pool_instances(asked: Asked) -> Any:
-    """Return the instances of a cluster that are in a pool, or in any."""
-    parts = [part for part in asked.path if part]
-    is_pair = len(parts) > 1 and parts[1].isdecimal()
-    hint, pool = (hint_of(parts[:2]), parts[2:]) if is_pair else (parts[0] if parts else "", parts[1:])
-    fleet = await asked.client.fleet(hint)
-    instances = [
-        instance for instance in fleet.instances.values() if (pool[0] in instance.pools if pool else instance.pools)
-    ]
-    return Envelope(values.listed(instances, fleet), "Cluster pool instances")
+    pools, fleet = await _pools(asked)
+    return Envelope(values.listed(_responding(pools), fleet), "Heuristic pool instances")
+
+
+async def _pool_lag(asked: Asked) -> Any:
+    """Return the highest lag in a pool, in seconds."""
+    members = _responding((await _pools(asked))[0])
+    if not members:
+        raise BadRequest(f"no responding instance of {asked.at(0)} is in the pool {asked.at(1)}".rstrip())
+    lags = {member.endpoint: values.lag_s(member) if values.channels_in_use(member) else 0 for member in members}
+    if unknown := [name for name, lag in lags.items() if lag is None]:
+        raise BadRequest(f"the lag of {', '.join(unknown)} is unknown; `primacy findings` shows why")
+    return Envelope(max(lag or 0 for lag in lags.values()), "Heuristic pool lag")
 
 
 async def _maintenances(asked: Asked) -> Any:
@@ -262,24 +354,26 @@ async def _maintenances(asked: Asked) -> Any:
         {
             "MaintenanceId": maintenance.maintenance_id,
             "Key": values.key(maintenance.instance),
+            "BeginTimestamp": values.time_text(maintenance.begin_time),
             "Owner": maintenance.written.owner,
             "Reason": maintenance.written.reason,
             "IsActive": True,
         }
         for maintenance in maintenances
+        if maintenance.instance
     ]
 
 
 async def _in_maintenance(asked: Asked) -> Any:
     instance, _ = await asked.client.instance(asked.instance())
-    return Envelope(instance.HasField("maintenance"), str(instance.HasField("maintenance")).lower())
+    return Envelope(instance.endpoint, "true") if instance.HasField("maintenance") else Envelope("", "false")
 
 
 async def _resolve(asked: Asked) -> Any:
     response = await asked.client.call(DISCOVERY, "Resolve", instance=asked.instance(), connect=True)
     if not response.connected:
         raise BadRequest(response.error or "it does not accept connections")
-    return Envelope(response.endpoint, "Instance resolved")
+    return Envelope(values.key(response.endpoint), "Instance resolved")
 
 
 async def recoveries(asked: Asked, **fields: Any) -> list[recovery_pb2.Recovery]:
@@ -298,24 +392,23 @@ async def recovery_id_of(asked: Asked, text: str) -> str:
 
 
 async def _audit_recovery(asked: Asked) -> Any:
-    match [part for part in asked.path if part]:
+    unacknowledged = asked.query.get("unacknowledged") == "true"
+    match asked.path:
         case ["uid" | "id", name]:
             recovery_id = await recovery_id_of(asked, name)
             return [
                 values.recovery((await asked.client.call(RECOVERY, "GetRecovery", recovery_id=recovery_id)).recovery)
             ]
         case ["cluster" | "alias", name, *page]:
-            records = await recoveries(asked, cluster=name)
+            records = await recoveries(asked, cluster=name, unacknowledged=unacknowledged)
         case page:
-            records = await recoveries(asked)
+            records = await recoveries(asked, unacknowledged=unacknowledged)
     return [values.recovery(recovery) for recovery in _paged(records, page)]
 
 
 def _paged(items: list[T], page: Sequence[str]) -> list[T]:
-    """Return one page, so that a client that reads pages until one is empty comes to an end; all without a number."""
-    if not page or not page[0].isdecimal():
-        return items
-    start = int(page[0]) * _PAGE
+    """Return the page whose number is the rest of a path; the first one, 0, without a number."""
+    start = int(page[0]) * _PAGE if page and page[0].isdecimal() else 0
     return items[start : start + _PAGE]
 
 
@@ -333,9 +426,14 @@ async def _recent_recovery(asked: Asked) -> Any:
     return [values.recovery(recovery) for recovery in await recoveries(asked, cluster=asked.hint, unacknowledged=True)]
 
 
+async def _recent_instance_recovery(asked: Asked) -> Any:
+    records = await recoveries(asked, instance=asked.instance(), unacknowledged=True)
+    return [values.recovery(recovery) for recovery in records]
+
+
 async def _blocked(asked: Asked) -> Any:
     response = await asked.client.call(RECOVERY, "ListBlockers")
-    fleet = await asked.client.fleet()
+    fleet = await asked.client.fleet(asked.hint)
     return [
         {
             "FailedInstanceKey": values.key(entry.instance),
@@ -344,21 +442,31 @@ async def _blocked(asked: Asked) -> Any:
             "Reason": entry.reason,
         }
         for entry in response.blocked
+        if not asked.hint or entry.cluster_id in fleet.clusters
     ]
 
 
 async def _audit(asked: Asked) -> Any:
-    response = await asked.client.call(AUDIT, "ListAuditRecords", page_size=_RECENT)
+    text, page = (f'"{asked.instance(1)}"', asked.path[3:]) if asked.at(0) == "instance" else ("", asked.path)
+    response = await asked.client.call(AUDIT, "ListAuditRecords", page_size=_RECENT, text=text)
     return [
         {
             "AuditId": record.audit_id,
-            "AuditTimestamp": record.start_time.ToDatetime().strftime("%Y-%m-%d %H:%M:%S"),
+            "AuditTimestamp": values.time_text(record.start_time),
             "AuditType": record.method.rpartition("/")[2],
-            "AuditInstanceKey": {"Hostname": "", "Port": 0},
+            "AuditInstanceKey": _audited_instance(record.arguments),
             "Message": f"{record.caller}: {record.arguments} {record.problem}".strip(),
         }
-        for record in _paged(list(response.records), asked.path)
+        for record in _paged(list(response.records), page)
     ]
+
+
+def _audited_instance(arguments: str) -> values.Values:
+    """Return the instance of a recorded request. The record may be cut off, and the request may have been invalid."""
+    try:
+        return values.key(json.loads(arguments)["instance"])
+    except (ValueError, KeyError, TypeError):
+        return values.key("")
 
 
 async def _global_recoveries(asked: Asked) -> Any:
@@ -436,28 +544,29 @@ READS: Final[Mapping[str, Handler]] = {
     "cluster": _cluster,
     "cluster-info": _cluster_info,
     "master": _primary,
-    "masters": _primaries,
+    "masters": _writable_primaries,
     "clusters": _clusters,
     "clusters-info": _clusters_info,
-    "all-instances": _selected(lambda _instance, _asked: True),
-    "bulk-instances": _selected(lambda _instance, _asked: True),
-    "downtimed": _selected(lambda instance, _: instance.HasField("downtime")),
-    "problems": _selected(lambda instance, _: bool(values.problems(instance))),
+    "all-instances": _selected(lambda _: True),
+    "bulk-instances": _instance_keys,
+    "bulk-promotion-rules": _promotion_rules,
+    "downtimed": _selected(lambda instance: instance.HasField("downtime")),
+    "problems": _selected(lambda instance: bool(values.problems(instance)) and not instance.HasField("downtime")),
     "search": _search,
     "cluster-osc-replicas": _osc,
-    "topology": _topology(values.in_brackets),
-    "topology-tabulated": _topology(values.tabulated, "|"),
-    "topology-tags": _topology(values.tags),
+    "topology": _topology(tree),
+    "topology-tabulated": _topology(table),
+    "topology-tags": _topology(partial(tree, with_tags=True)),
     "replication-analysis": _analysis,
     "can-replicate-from": _can_replicate,
     "can-replicate-from-gtid": _can_replicate,
-    "locate-gtid-errant": _errant,
     "restart-replica-statements": _restart_statements,
     "tags": _tags,
     "tag-value": _tag_value,
     "tagged": _tagged,
     "heuristic-cluster-pool-instances": _pool_instances,
-    "cluster-pool-instances": _pool_instances,
+    "heuristic-cluster-pool-lag": _pool_lag,
+    "cluster-pool-instances": _pool_keys,
     "maintenance": _maintenances,
     "in-maintenance": _in_maintenance,
     "resolve": _resolve,
@@ -466,6 +575,7 @@ READS: Final[Mapping[str, Handler]] = {
     "audit-recovery-steps": _recovery_steps,
     "active-cluster-recovery": _active_recovery,
     "recently-active-cluster-recovery": _recent_recovery,
+    "recently-active-instance-recovery": _recent_instance_recovery,
     "blocked-recoveries": _blocked,
     "audit": _audit,
     "check-global-recoveries": _global_recoveries,

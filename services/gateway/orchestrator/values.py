@@ -1,25 +1,24 @@
-"""Topologies, findings and recoveries as JSON values with orchestrator's names, and trees as its text; pure."""
+"""Topologies, findings and recoveries as JSON values with orchestrator's names; pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, Final
 
-from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.topology.convert import instance_from_proto, key_from_proto
+from services.shared.topology.key import DETACHED
 from services.shared.topology.server import GroupMemberState
 
 Values = dict[str, Any]
 
 NO_PROBLEM: Final = "NoProblem"
-_NO_KEY: Final[Values] = {"Hostname": "", "Port": 0}
 _NO_TIME: Final = "0000-00-00 00:00:00"
 _RUNNING, _STOPPED, _CONNECTING, _NO_THREAD = 1, 0, 2, -1
 _THREADS: Final = {
@@ -36,21 +35,38 @@ def host_port(host: str, port: str) -> str:
 
 
 def key(endpoint: str) -> Values:
+    """Return host and port; they are empty and 0 for an empty endpoint."""
     host, port = key_from_proto(endpoint)
     return {"Hostname": host, "Port": port}
 
 
-def _time(timestamp: Timestamp) -> str:
+def time_text(timestamp: Timestamp) -> str:
     return timestamp.ToDatetime().strftime("%Y-%m-%d %H:%M:%S") if timestamp.ByteSize() else _NO_TIME
 
 
-def _seconds(duration: Duration, *, known: bool) -> Values:
+def _nullable(number: int | None) -> Values:
     """Return a number that may be NULL, as Go's database library writes it."""
-    return {"Int64": duration.seconds if known else 0, "Valid": known}
+    return {"Int64": number or 0, "Valid": number is not None}
 
 
 def _position(position: pb.BinlogPosition) -> Values:
     return {"LogFile": position.file, "LogPos": position.position, "Type": 0}
+
+
+def channels_in_use(instance: pb.Instance) -> Sequence[pb.ReplicationChannel]:
+    return () if instance.channels_left_over else instance.channels
+
+
+def is_detached(instance: pb.Instance) -> bool:
+    return any(key(channel.source)["Hostname"].startswith(DETACHED) for channel in instance.channels)
+
+
+def lag_s(instance: pb.Instance) -> int | None:
+    """Return the lag of the first channel, by the operator's query if there is one; None = unknown, or no channel."""
+    channel = next(iter(channels_in_use(instance)), pb.ReplicationChannel())
+    if channel.HasField("query_lag"):
+        return channel.query_lag.seconds
+    return channel.lag.seconds if channel.HasField("lag") else None
 
 
 class Inventory:
@@ -64,19 +80,11 @@ class Inventory:
         }
         self._replicas: dict[str, list[pb.Instance]] = {}
         for instance in self.instances.values():
-            for channel in instance.channels:
+            for channel in channels_in_use(instance):
                 self._replicas.setdefault(channel.source, []).append(instance)
 
     def replicas_of(self, instance: pb.Instance) -> Sequence[pb.Instance]:
         return self._replicas.get(instance.endpoint, ())
-
-    def roots(self) -> list[pb.Instance]:
-        return [
-            instance for instance in self.instances.values() if self._source(instance) is None or instance.co_primary
-        ]
-
-    def _source(self, instance: pb.Instance) -> pb.Instance | None:
-        return next((source for channel in instance.channels if (source := self.instances.get(channel.source))), None)
 
     def primaries(self) -> list[pb.Instance]:
         names = [cluster.primary for cluster in self.clusters.values() if cluster.primary]
@@ -87,7 +95,8 @@ class Inventory:
         cluster = self.clusters.get(cluster_id, pb.Cluster())
         return cluster.primary if cluster.primary else cluster_id
 
-    def cluster(self, cluster_id: str) -> Values:
+    def cluster(self, cluster_id: str, *, automated: bool) -> Values:
+        """Return a cluster; `automated`: its policy permits automatic recoveries."""
         cluster = self.clusters.get(cluster_id, pb.Cluster())
         return {
             "ClusterName": self.cluster_name(cluster_id),
@@ -95,8 +104,8 @@ class Inventory:
             "ClusterDomain": cluster.domain,
             "CountInstances": cluster.instance_count,
             "HeuristicLag": 0,
-            "HasAutomatedMasterRecovery": True,
-            "HasAutomatedIntermediateMasterRecovery": True,
+            "HasAutomatedMasterRecovery": automated,
+            "HasAutomatedIntermediateMasterRecovery": automated,
         }
 
     def instance(self, instance: pb.Instance) -> Values:
@@ -130,6 +139,7 @@ class Inventory:
             "ReplicationDepth": instance.depth,
             "IsCoMaster": instance.co_primary,
             **_semi_sync(instance.semi_sync),
+            **_group(instance.group),
             **_reading(instance),
             **_decisions(instance),
         }
@@ -146,12 +156,14 @@ def _replication(instance: pb.Instance) -> Values:
     channel = instance.channels[0] if instance.channels else pb.ReplicationChannel()
     io = _THREADS.get(channel.io_state, _NO_THREAD)
     sql = _THREADS.get(channel.sql_state, _NO_THREAD)
-    lag = _seconds(channel.lag, known=channel.HasField("lag"))
+    lag = _nullable(lag_s(instance))
     return {
-        "MasterKey": key(channel.source) if instance.channels else _NO_KEY,
+        "MasterKey": key(channel.source),
         "MasterUUID": channel.source_uuid,
-        "IsDetachedMaster": bool(channel.configured_source),
-        "IsDetached": bool(channel.configured_source),
+        "IsDetachedMaster": is_detached(instance),
+        "IsDetached": is_detached(instance),
+        "AllowTLS": channel.tls,
+        "HasReplicationCredentials": bool(channel.settings.user),
         "Slave_SQL_Running": sql == _RUNNING,
         "Slave_IO_Running": io == _RUNNING,
         "ReplicationSQLThreadRuning": sql == _RUNNING,
@@ -160,7 +172,7 @@ def _replication(instance: pb.Instance) -> Values:
         "ReplicationIOThreadState": io,
         "LastSQLError": channel.sql_error,
         "LastIOError": channel.io_error,
-        "SecondsBehindMaster": lag,
+        "SecondsBehindMaster": _nullable(channel.lag.seconds if channel.HasField("lag") else None),
         "SlaveLagSeconds": lag,
         "ReplicationLagSeconds": lag,
         "SQLDelay": channel.sql_delay.seconds,
@@ -199,32 +211,51 @@ def _semi_sync(state: pb.SemiSync) -> Values:
     }
 
 
+def group_primary(group: pb.GroupState) -> str:
+    """Return the endpoint of the primary of a replication group; empty if there is none."""
+    return next((member.endpoint for member in group.members if member.role == pb.GROUP_MEMBER_ROLE_PRIMARY), "")
+
+
+def _group(group: pb.GroupState) -> Values:
+    primary = group_primary(group)
+    return {
+        "ReplicationGroupName": group.name,
+        "ReplicationGroupIsSinglePrimary": group.single_primary,
+        "ReplicationGroupMemberState": pb.GroupMemberState.Name(group.state).rpartition("_")[2] if group.state else "",
+        "ReplicationGroupMemberRole": pb.GroupMemberRole.Name(group.role).rpartition("_")[2] if group.role else "",
+        "ReplicationGroupMembers": [key(member.endpoint) for member in group.members],
+        "ReplicationGroupPrimaryInstanceKey": key(primary),
+    }
+
+
 def _reading(instance: pb.Instance) -> Values:
     reading, seen = instance.reading, instance.reading.HasField("last_seen_time")
     age_s = int((datetime.now(UTC) - reading.last_seen_time.ToDatetime(UTC)).total_seconds()) if seen else 0
     return {
-        "LastSeenTimestamp": _time(reading.last_seen_time),
+        "LastSeenTimestamp": time_text(reading.last_seen_time),
         "IsLastCheckValid": reading.last_check_valid,
-        "IsUpToDate": reading.last_check_valid,
-        "IsRecentlyChecked": reading.last_check_valid or reading.outdated,
-        "SecondsSinceLastSeen": {"Int64": max(age_s, 0), "Valid": seen},
+        "IsUpToDate": not reading.outdated,
+        "IsRecentlyChecked": not reading.outdated,
+        "SecondsSinceLastSeen": _nullable(max(age_s, 0) if seen else None),
         "LastDiscoveryLatency": reading.latency.ToNanoseconds(),
         "Problems": problems(instance),
     }
 
 
 def problems(instance: pb.Instance) -> list[str]:
-    """Return the problems that orchestrator lists for an instance."""
+    """Return the problems that orchestrator lists for an instance: at most one about its state, then the others."""
     server = instance_from_proto(instance)
-    holds = {
-        "last_check_invalid": not server.reading.last_check_valid,
+    states = {
         "not_recently_checked": server.reading.outdated,
+        "last_check_invalid": not server.reading.last_check_valid,
         "not_replicating": server.channels_in_use and not server.replicating,
         "replication_lag": any(channel.lags() for channel in server.channels_in_use),
-        "errant_gtid": server.errant_gtid_set,
-        "group_member_not_online": server.group and server.group.state is not GroupMemberState.ONLINE,
     }
-    return [name for name, value in holds.items() if value]
+    others = {
+        "errant_gtid": server.errant_gtid_set,
+        "group_replication_member_not_online": server.group and server.group.state is not GroupMemberState.ONLINE,
+    }
+    return [name for name, holds in states.items() if holds][:1] + [name for name, holds in others.items() if holds]
 
 
 def rule_name(rule: pb.PromotionRule.ValueType) -> str:
@@ -241,17 +272,17 @@ def _decisions(instance: pb.Instance) -> Values:
         "IsDowntimed": instance.HasField("downtime"),
         "DowntimeReason": instance.downtime.reason,
         "DowntimeOwner": instance.downtime.owner,
-        "DowntimeEndTimestamp": _time(instance.downtime.end_time) if instance.HasField("downtime") else "",
+        "DowntimeEndTimestamp": time_text(instance.downtime.end_time) if instance.HasField("downtime") else "",
     }
 
 
-def analysis(finding: analysis_pb2.Finding, fleet: Inventory) -> Values:
+def analysis(finding: analysis_pb2.Finding, fleet: Inventory, *, automated: bool) -> Values:
     counts, replicas = finding.counts, [key(replica) for replica in finding.replicas]
     instance = fleet.instances.get(finding.instance, pb.Instance())
     return {
         "AnalyzedInstanceKey": key(finding.instance),
-        "AnalyzedInstanceMasterKey": key(finding.sources[0]) if finding.sources else _NO_KEY,
-        "ClusterDetails": fleet.cluster(finding.cluster_id),
+        "AnalyzedInstanceMasterKey": key(next(iter(finding.sources), "")),
+        "ClusterDetails": fleet.cluster(finding.cluster_id, automated=automated),
         "AnalyzedInstanceDataCenter": instance.data_center,
         "AnalyzedInstanceRegion": instance.region,
         "AnalyzedInstancePhysicalEnvironment": instance.environment,
@@ -307,8 +338,8 @@ def recovery(record: recovery_pb2.Recovery) -> Values:
         "IsSuccessful": record.state in _SUCCEEDED,
         "LostReplicas": [key(replica) for replica in record.lost_replicas],
         "AllErrors": [record.error] if record.error else [],
-        "RecoveryStartTimestamp": _time(record.start_time),
-        "RecoveryEndTimestamp": _time(record.end_time) if record.HasField("end_time") else "",
+        "RecoveryStartTimestamp": time_text(record.start_time),
+        "RecoveryEndTimestamp": time_text(record.end_time) if record.HasField("end_time") else "",
         "ProcessingNodeHostname": record.node,
         "Acknowledged": is_known,
         "AcknowledgedBy": record.acknowledgement.owner if is_known else "",
@@ -320,7 +351,7 @@ def steps(record: recovery_pb2.Recovery) -> list[Values]:
     return [
         {
             "RecoveryUID": record.recovery_id,
-            "AuditAt": _time(step.start_time),
+            "AuditAt": time_text(step.start_time),
             "Message": f"{step.instance}: {step.outcome or step.error or '; '.join(step.statements)}",
         }
         for step in record.steps
@@ -329,68 +360,3 @@ def steps(record: recovery_pb2.Recovery) -> list[Values]:
 
 def listed(instances: Iterable[pb.Instance], fleet: Inventory) -> list[Values]:
     return [fleet.instance(instance) for instance in instances]
-
-
-_MOST_DEPTH: Final = 50
-
-
-def tree(fleet: Inventory, describe: Callable[[pb.Instance], str], separator: str = " ") -> str:
-    """Return a line per instance: its place in the tree, then its description."""
-    rows = [row for root in fleet.roots() for row in _rows(fleet, root, 0, frozenset())]
-    width = max((len(place) for place, _ in rows), default=0)
-    return "\n".join(f"{place:<{width}}{separator}{describe(instance)}".rstrip() for place, instance in rows)
-
-
-def _rows(
-    fleet: Inventory, instance: pb.Instance, depth: int, above: frozenset[str]
-) -> Iterator[tuple[str, pb.Instance]]:
-    name = instance.endpoint
-    yield f"{'  ' * (depth - 1)}+ {name}" if depth else name, instance
-    for replica in fleet.replicas_of(instance):
-        is_new = replica.endpoint not in above and not replica.co_primary
-        if is_new and depth < _MOST_DEPTH:
-            yield from _rows(fleet, replica, depth + 1, above | {name})
-
-
-def facts(instance: pb.Instance) -> tuple[str, ...]:
-    """Return lag, state, version, whether it is writable, and how it logs."""
-    channel = instance.channels[0] if instance.channels else None
-    lag = "0s" if channel is None else f"{channel.lag.seconds}s" if channel.HasField("lag") else "null"
-    return (
-        lag,
-        _state(instance),
-        instance.version,
-        "ro" if instance.read_only else "rw",
-        instance.binlog_format if instance.log_bin else "nobinlog",
-        ">>" if instance.log_replica_updates else "",
-        "GTID" if instance.gtid_mode == "ON" or any(channel.gtid_positioning for channel in instance.channels) else "",
-        "downtimed" if instance.HasField("downtime") else "",
-    )
-
-
-def _state(instance: pb.Instance) -> str:
-    if not instance.reading.last_check_valid:
-        return "invalid"
-    if "not_replicating" in problems(instance):
-        return "nonreplicating"
-    return "lag" if "replication_lag" in problems(instance) else "ok"
-
-
-def in_brackets(instance: pb.Instance) -> str:
-    """Return the facts as `[0s,ok,8.4.3,rw,ROW,>>,GTID]`."""
-    return f"[{','.join(filter(None, facts(instance)))}]"
-
-
-def tabulated(instance: pb.Instance) -> str:
-    """Return the facts with a separator, empty ones included."""
-    return "|".join(facts(instance))
-
-
-def tags(instance: pb.Instance) -> str:
-    """Return the tags as `[role=backup,old]`."""
-    return f"[{','.join(tag_text(tag) for tag in instance.tags)}]"
-
-
-def tag_text(tag: pb.Tag) -> str:
-    """Return `name=value`, or the name alone."""
-    return f"{tag.name}={tag.value}" if tag.value else tag.name

@@ -142,6 +142,10 @@ class Grant:
         return f"{self.role.word}@{self.clusters}" if self.clusters else self.role.word
 
 
+TOKEN_PREFIX: Final = "primacy_"  # noqa: S105  # It is no secret.
+"""How each token of `primacy token create` begins."""
+
+
 @dataclass
 class TokenRefused(DomainError):
     """The bearer token is unknown or has expired."""

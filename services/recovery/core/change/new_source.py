@@ -187,7 +187,7 @@ def _check_acknowledgements(context: ChangeContext, key: InstanceKey, steps: Seq
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
             f"commits on {source.key} wait for {needed} replicas, but only {len(after)} would acknowledge afterwards: "
-            "first make a replica that stays semi-synchronous",
+            "first enable semi-synchronous replication on a replica that is not moved",
         )
 
 
