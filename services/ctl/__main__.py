@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-
-TYPE_CHECKING = False  # Importing `typing` would take a third of the time of a health check.
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+from collections.abc import Sequence
 
 _SETTINGS = "PRIMACY_CTL_"
 _INTERRUPTED = 130
@@ -45,14 +42,9 @@ def _is_plain_probe(arguments: Sequence[str]) -> bool:
 
 
 def _run_command(arguments: Sequence[str]) -> int:
+    from services.ctl.app import app
     from services.ctl.failure import CtlError, Exit
-    from services.ctl.quick import quick_app
 
-    app = quick_app(arguments[0]) if arguments else None
-    if app is None:
-        from services.ctl.app import app as whole_app
-
-        app = whole_app
     try:
         app(args=list(arguments), prog_name="primacy")
     except SystemExit as done:

@@ -1,64 +1,146 @@
-"""The command line application with all commands.
+"""The command line application: all commands, by task.
 
-To add a command, write a function in `commands/` and list it here. Its docstring is its `--help`. Common options are in
-`arguments.py` and `session.py`, the output is in `views/`.
+To add a command, write a function in `commands/` and list it in `TASKS`. Its docstring is its `--help`, and the first
+sentence stands in the list of commands. Common options are in `arguments.py` and `session.py`, the output is in
+`views/`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from importlib.metadata import version
+import re
+from collections.abc import Iterator, Mapping
+from functools import cache
+from importlib import import_module
 from typing import Annotated, Any, Final
 
 import typer
+from typer.core import TyperGroup
 
-from services.ctl.commands.access import app as token
-from services.ctl.commands.access import audit
-from services.ctl.commands.certs import app as certs
-from services.ctl.commands.change import CHANGE_GROUPS, CHANGES
-from services.ctl.commands.consensus import consensus
-from services.ctl.commands.console import console
-from services.ctl.commands.findings import analyze, blockers, explain, findings
-from services.ctl.commands.host import app as host
-from services.ctl.commands.plan import plan, preflight
-from services.ctl.commands.recoveries import acknowledge, cancel, notify, recoveries
-from services.ctl.commands.registry import GROUPS
-from services.ctl.commands.routing import app as routing
-from services.ctl.commands.status import health, status
-from services.ctl.commands.switchover import failover, rebuild, recover, rejoin, switchover
-from services.ctl.commands.topology import discover, forget, primaries, topology
-from services.ctl.commands.up import up
 from services.ctl.failure import EXIT_CODES
 
-_COMMANDS: Final[tuple[Callable[..., Any], ...]] = (
-    up,
-    status,
-    health,
-    discover,
-    forget,
-    topology,
-    findings,
-    explain,
-    blockers,
-    analyze,
-    preflight,
-    plan,
-    recover,
-    rejoin,
-    rebuild,
-    switchover,
-    failover,
-    cancel,
-    recoveries,
-    acknowledge,
-    primaries,
-    audit,
-    console,
-)
+TASKS: Final[Mapping[str, Mapping[str, str]]] = {
+    "See the state of clusters": {
+        "status": "status:status",
+        "topology": "topology:topology",
+        "findings": "findings:findings",
+        "recoveries": "recoveries:recoveries",
+        "primaries": "topology:primaries",
+        "console": "console:console",
+    },
+    "Replace a primary": {
+        "switchover": "switchover:switchover",
+        "failover": "switchover:failover",
+        "recover": "switchover:recover",
+        "plan": "plan:plan",
+        "cancel": "recoveries:cancel",
+        "acknowledge": "recoveries:acknowledge",
+    },
+    "Repair and move replicas": {
+        "rejoin": "switchover:rejoin",
+        "rebuild": "switchover:rebuild",
+        "replication": "change:replication",
+        "relocate": "change:relocate",
+        "errant": "change:errant",
+    },
+    "Investigate a problem": {
+        "explain": "findings:explain",
+        "blockers": "findings:blockers",
+        "preflight": "plan:preflight",
+        "analyze": "findings:analyze",
+        "audit": "access:audit",
+    },
+    "Control automatic recovery": {
+        "downtime": "registry.items:downtime",
+        "maintenance": "registry.items:maintenance",
+        "policy": "registry.policy:app",
+        "rule": "registry.items:rule",
+        "setting": "registry.items:setting",
+    },
+    "Change one server": {
+        "read-only": "change:read_only",
+        "semi-sync": "change:semi_sync",
+        "purge-logs": "change:purge_logs",
+        "kill-query": "change:kill_query",
+    },
+    "Add and name servers": {
+        "discover": "topology:discover",
+        "forget": "topology:forget",
+        "name": "registry.items:name",
+        "tag": "registry.items:tag",
+        "pool": "registry.items:pool",
+        "server-key": "registry.items:server_key",
+    },
+    "Set up and operate primacy": {
+        "up": "up:up",
+        "routing": "routing:app",
+        "certs": "certs:app",
+        "token": "access:app",
+        "notify": "recoveries:notify",
+        "consensus": "consensus:consensus",
+        "health": "status:health",
+        "host": "host:app",
+    },
+}
+"""Title in the help -> name of a command -> `module:attribute` below `commands/`. The daily tasks come first."""
+
+_LOCATIONS: Final = {name: location for commands in TASKS.values() for name, location in commands.items()}
+
+
+@cache
+def _load(name: str) -> Any:
+    """Import a command or a group of commands; raise `KeyError` if there is none of this name."""
+    module, _, attribute = _LOCATIONS[name].partition(":")
+    declared = getattr(import_module(f"services.ctl.commands.{module}"), attribute)
+    parent = typer.Typer(add_completion=False, rich_markup_mode=None)
+    if isinstance(declared, typer.Typer):
+        parent.add_typer(declared, name=name)
+    else:
+        parent.command(name)(declared)
+    command = typer.main.get_group(parent).commands[name]
+    for listed in (command, *getattr(command, "commands", {}).values()):
+        # Without a short help, typer cuts the first sentence off at the end of the line.
+        listed.short_help = re.split(r"(?<=\.) ", " ".join((listed.help or "").split()))[0]
+    return command
+
+
+def load_commands() -> None:
+    """Import all commands now, for a process that forks many of them."""
+    for name in _LOCATIONS:
+        _load(name)
+
+
+class _Commands(Mapping[str, Any]):
+    """Commands by name, each imported at its first use: importing all of them doubles the time of a command."""
+
+    def __getitem__(self, name: str) -> Any:
+        return _load(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(_LOCATIONS)
+
+    def __len__(self) -> int:
+        return len(_LOCATIONS)
+
+
+class _Root(TyperGroup):
+    def __init__(self, **attributes: Any) -> None:
+        super().__init__(**{**attributes, "commands": _Commands()})
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        width = max(map(len, _LOCATIONS))
+        for title, names in TASKS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), _load(name).short_help) for name in names])
+
 
 app = typer.Typer(
     name="primacy",
-    help="High availability for MySQL and MariaDB replication topologies.",
+    cls=_Root,
+    help=(
+        "High availability for MySQL and MariaDB replication topologies.\n\n"
+        "Start with `primacy up`, then `primacy discover HOST:PORT` and `primacy status`. Commands that change a "
+        "server wait for the result; most of them show their steps beforehand with --plan."
+    ),
     epilog=EXIT_CODES,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
@@ -68,6 +150,8 @@ app = typer.Typer(
 
 def _print_version(asked: bool) -> None:
     if asked:
+        from importlib.metadata import version
+
         typer.echo(f"primacy {version('primacy')}")
         raise typer.Exit
 
@@ -78,15 +162,3 @@ def _options(
         bool, typer.Option("--version", help="Print the version and exit.", callback=_print_version, is_eager=True)
     ] = False,
 ) -> None: ...
-
-
-for _command in (*_COMMANDS, *CHANGES):
-    app.command()(_command)
-app.add_typer(consensus)
-app.add_typer(host)
-app.add_typer(routing)
-app.add_typer(certs)
-app.add_typer(token)
-app.add_typer(notify)
-for _group in (*GROUPS, *CHANGE_GROUPS):
-    app.add_typer(_group)

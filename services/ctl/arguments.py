@@ -22,7 +22,10 @@ RequestIdOption = Annotated[
 OnlyClusterArgument = Annotated[
     str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member; default: all.")
 ]
-WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until the recovery has ended, and show it.")]
+WaitOption = Annotated[
+    bool, typer.Option("--wait/--no-wait", help="Show the progress until the end, or return at once.")
+]
+PlanOption = Annotated[bool, typer.Option("--plan", help="Show what would be done without doing it.")]
 WaitTimeoutOption = Annotated[str, typer.Option(metavar="DURATION", help="Longest wait.")]
 ReasonOption = Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the record.")]
 CatchUpOption = Annotated[
@@ -106,16 +109,10 @@ def _field(field: Any, value: Any) -> Any:
             return [_field(field, element) for element in value]
         case str(), _ if field.name in SERVER_FIELDS:
             return parse_endpoint(value)
-        case "0" | "0s", "Duration" if field.name == "delay":
-            return duration_pb2.Duration()
         case _, "Duration":
             return parse_span(value)
         case enum.Enum(), _:
             prefix = field.enum_type.values_by_number[0].name.removesuffix("UNSPECIFIED")
             return field.enum_type.values_by_name[prefix + value.name].number
-        case str(), _ if field.type == field.TYPE_BOOL:
-            if value not in ("on", "off"):
-                raise CtlError(f"{value!r} is not on or off", Exit.USAGE)
-            return value == "on"
         case _:
             return value

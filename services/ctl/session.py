@@ -11,7 +11,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args
 
 import typer
 from google.protobuf.message import Message
@@ -75,6 +75,11 @@ class CommandSession(OptionGroup):
         else:
             self.renderer.print(lines())
 
+    def show_progress(self, *lines: Line) -> None:
+        """Print lines that precede the result; JSON output has only the result."""
+        if self.output is OutputFormat.TEXT:
+            self.renderer.print(lines)
+
 
 def show(output: OutputFormat, lines: Iterable[Line], value: Mapping[str, Any]) -> None:
     """Print the lines, or the value as one line of JSON, for a command without a session."""
@@ -89,10 +94,10 @@ def command(
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
     """Turn a function into a command.
 
-    A parameter that is an `OptionGroup` stands for all options of that group, which follow the command's own ones. An
-    option that the command declares itself, for example because it requires it, replaces the one of the group. A
-    command that calls the nodes is a coroutine function with the parameter `session`; it returns its exit code, or None
-    for success.
+    A parameter that is an `OptionGroup` stands for the arguments of that group, in its place, and for its options,
+    which follow the command's own ones. An option that the command declares itself, for example because it requires it,
+    replaces the one of the group. A command that calls the nodes is a coroutine function with the parameter `session`;
+    it returns its exit code, or None for success.
 
     Args:
         app: The app to add it to; None = the caller adds the command.
@@ -104,7 +109,12 @@ def command(
         own = dict(inspect.signature(function, eval_str=True).parameters)
         groups = {parameter.name: parameter.annotation for parameter in own.values() if _is_group(parameter.annotation)}
         options = {name: inspect.signature(group.of, eval_str=True).parameters for name, group in groups.items()}
-        parameters = {name: parameter for name, parameter in own.items() if name not in groups}
+        parameters: dict[str, inspect.Parameter] = {}
+        for own_name, parameter in own.items():
+            if own_name in groups:
+                parameters.update({name: option for name, option in options[own_name].items() if _is_argument(option)})
+            else:
+                parameters[own_name] = parameter
         for declared in options.values():
             parameters.update({name: option for name, option in declared.items() if name not in parameters})
         if timeout:
@@ -150,6 +160,10 @@ def with_parameters_of(declared: Callable[..., None], function: Callable[..., An
 
 def _is_group(annotation: Any) -> bool:
     return isinstance(annotation, type) and issubclass(annotation, OptionGroup)
+
+
+def _is_argument(parameter: inspect.Parameter) -> bool:
+    return any(isinstance(detail, typer.models.ArgumentInfo) for detail in get_args(parameter.annotation))
 
 
 def _complete(suite: Suite, work: Coroutine[Any, Any, Exit | None]) -> None:

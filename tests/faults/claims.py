@@ -13,7 +13,7 @@ from typing import Final
 from tests.support.sites.application import Write
 
 _COMMAND: Final = re.compile(
-    r"primacy ((?:rejoin|recover|failover|switchover|repoint|reattach|rebuild|read-only|replication start)"
+    r"primacy ((?:rejoin|recover|failover|switchover|rebuild|read-only|replication (?:start|repoint|reattach))"
     r" [\d.]+:\d+(?: on| off)?)"
 )
 

@@ -177,14 +177,14 @@ class Nemesis:
                 await self._undo.enter_async_context(server.session(account=self._sites.credentials.app))
 
     async def switchover(self, replica: Server) -> None:
-        await self._command(f"switchover {CLUSTER} --to {replica}")
+        await self._command(f"switchover {CLUSTER} --to {replica} --no-wait")
 
     async def failover(self, primary: Server) -> None:
-        await self._command(f"failover {CLUSTER}")
+        await self._command(f"failover {CLUSTER} --no-wait")
 
     async def relocate(self, replica: Server) -> None:
         source = self._chance.choice([server for server in self._sites.servers if server is not replica])
-        await self._command(f"relocate {replica} --below {source} --wait 2s")
+        await self._command(f"relocate {replica} --below {source} --step-timeout 2s")
 
     async def promote_by_sql(self, replica: Server) -> None:
         """Replace a dead primary by hand while recoveries are off, write to the new one, and switch them on again."""

@@ -31,7 +31,9 @@ async def _run_remedy(sites: Sites, checker: Checker, finding: analysis_pb2.Find
     name = finding_text(finding)
     for line in remedy_commands(finding.remedy):
         await checker.check_settles()  # A command is refused while a recovery runs.
-        result = await sites.command(line)
+        # A recovery may outlast the time limit of a command; the checker waits for it instead.
+        is_recovery = not line.startswith(("replication", "read-only"))
+        result = await sites.command(f"{line} --no-wait" if is_recovery else line)
         checker.outcome.note(f"remedy for {name}: primacy {line}: exit code {result.code} {result.err.strip()}")
 
     async def uncured() -> str:

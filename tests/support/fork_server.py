@@ -42,6 +42,8 @@ def main() -> None:
     number, *only = sys.argv[1:]
     for module in (*(only or _MODULES), *_LATE):
         importlib.import_module(module)
+    if not only:
+        importlib.import_module("services.ctl.app").load_commands()
     gc.freeze()  # Else each process would examine, and so copy, all that was imported.
     requests = socket.socket(fileno=int(number))
     selector = selectors.DefaultSelector()

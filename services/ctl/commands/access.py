@@ -48,7 +48,7 @@ async def audit(
 
     Every call that needs the role operator or admin is recorded, even if it was refused. The name is that of the
     caller's certificate, token or Unix user; `says` shows a different name in the request. The group keeps records for
-    90 days; `primacy setting set audit.keep` changes this.
+    90 days; `primacy setting set audit.keep DURATION --reason WHY` changes this.
     """
     request = pb.ListAuditRecordsRequest(text=text, caller=who, method=method)
     if since:
@@ -70,7 +70,7 @@ async def newest_records(suite: Suite, request: pb.ListAuditRecordsRequest, limi
     return records[::-1]
 
 
-app = typer.Typer(name="token", help="Bearer tokens of people and programs.", no_args_is_help=True)
+app = typer.Typer(help="Create and revoke bearer tokens.", no_args_is_help=True)
 
 _BYTES: Final = 32
 
@@ -98,7 +98,7 @@ def create(
 
     file = change_roles(directory, add)
     lines = [
-        line(good("made"), f" a token with the role {grant}, until {until:%Y-%m-%d}; settings for `primacy`:"),
+        line(good("Created"), f" a token with the role {grant}, until {until:%Y-%m-%d}; settings for `primacy`:"),
         line(f"  PRIMACY_CTL_TOKEN={secret}"),
         line(f"services need ROLES_FILE={file}"),
     ]
@@ -129,7 +129,7 @@ def revoke(name: NameArgument, directory: DirectoryOption = HERE, output: Output
         return Roles(roles.granting(f"token:{name}", None).grants, left)
 
     change_roles(directory, remove)
-    show(output, [line(good("revoked"), f" the token {name}")], {"name": name})
+    show(output, [line(f"The token {name} was revoked.")], {"name": name})
 
 
 def _role_of(roles: Roles, name: str) -> str:

@@ -28,7 +28,7 @@ from services.ctl.text import good, line, strong
 from services.shared.runtime.roles import Grant, Role, typed
 from services.shared.runtime.values import ALL_SERVICES
 
-app = typer.Typer(name="certs", help="Certificates for nodes and users, and their roles.", no_args_is_help=True)
+app = typer.Typer(help="Issue certificates for nodes and users, and assign roles.", no_args_is_help=True)
 
 _NODE: Final = Grant(Role.NODE)
 DaysOption = Annotated[int, typer.Option(min=1, max=3650, help="Validity of the certificate.")]

@@ -1,48 +1,62 @@
 """Commands that change servers: the source of replicas, replication threads, read-only mode, errant transactions.
 
-All have the same options, can show their plan, and show the same result.
+All have the same options, can show their plan, wait for the change, and end with a sentence about the result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import asyncio
+import contextlib
+import enum
+from collections.abc import Mapping
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Annotated, Any, Final
 
 import typer
+from google.protobuf.duration_pb2 import Duration
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import recovery_pb2, topology_pb2_grpc
+from primacy.recovery.v1 import recovery_pb2
 from primacy.recovery.v1 import topology_pb2 as pb
 
 from services.ctl.arguments import (
     ExpectEpochOption,
     OnlyClusterArgument,
+    PlanOption,
+    ReasonOption,
     RequestIdOption,
-    fields_of,
-    parse_instance,
+    parse_endpoint,
     parse_request_id,
+    parse_span,
 )
-from services.ctl.client import DISCOVERY, TOPOLOGY, Method, RequestT, expected_epoch
+from services.ctl.client import DISCOVERY, RECOVERY, TOPOLOGY, Call, expected_epoch
 from services.ctl.commands.export import export
 from services.ctl.commands.findings import list_findings
-from services.ctl.failure import Exit
-from services.ctl.session import CommandSession, OptionGroup, command, continues, requester, with_parameters_of
-from services.ctl.views.plan import change_lines, errant_lines
+from services.ctl.commands.recoveries import Progress
+from services.ctl.failure import CtlError, Exit
+from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
+from services.ctl.views.plan import change_lines, errant_lines, run_plan_line
+
+
+class Switch(enum.StrEnum):
+    """The value of a setting."""
+
+    ON = "on"
+    OFF = "off"
+
 
 InstanceArgument = Annotated[str, typer.Argument(metavar="HOST:PORT")]
-BelowOption = Annotated[str, typer.Option(metavar="HOST:PORT", help="The new source.")]
-OnlyOption = Annotated[
-    str, typer.Option("--only", metavar="TEXT", help="Only replicas whose HOST:PORT contains this text.")
-]
+SwitchArgument = Annotated[Switch, typer.Argument(metavar="on|off")]
 ChannelOption = Annotated[str, typer.Option(metavar="NAME", help="Replication channel, if there are several.")]
-PlanOption = Annotated[bool, typer.Option("--plan", help="Show what would be done without doing it.")]
-ReasonOption = Annotated[str, typer.Option(help="Reason, for the record.")]
-WaitOption = Annotated[str, typer.Option("--wait", metavar="DURATION", help="Longest time of each wait, up to 60s.")]
+StepTimeoutOption = Annotated[
+    str, typer.Option(metavar="DURATION", help="Longest time that a step waits for a server, up to 60s.")
+]
 
-DEFAULT_TIMEOUT = "3m"
+_TIMEOUT: Final = "3m"
 """Deadline of the call: a change may have several waits."""
-DEFAULT_WAIT = "10s"
-
+_STEP_TIMEOUT: Final = "10s"
+_PROGRESS_S: Final = 0.5
+"""Interval of the queries for progress; most changes end before the first."""
 
 _EXITS: Final[Mapping[int, Exit]] = {
     recovery_pb2.TopologyChange.STATE_SUCCEEDED: Exit.OK,
@@ -52,299 +66,369 @@ _EXITS: Final[Mapping[int, Exit]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class ChangeOptions(OptionGroup):
-    """The options that all these commands have; `fields` are the same in all requests."""
+class Change(OptionGroup):
+    """The server to change, and the options that all these commands have."""
 
-    fields: dict[str, Any]
+    instance: str
     plan: bool
+    reason: str
     epoch: int | None
+    request_id: str
 
     @classmethod
     def of(
         cls,
+        instance: InstanceArgument,
         plan: PlanOption = False,
         reason: ReasonOption = "",
         expect_epoch: ExpectEpochOption = None,
         request_id: RequestIdOption = "",
-    ) -> ChangeOptions:
-        """Parse the options; raise `CtlError` if the request id is not a UUID."""
-        origin = {"request_id": parse_request_id(request_id), "reason": reason, "owner": requester()}
-        return cls({**origin, "validate_only": plan}, plan, expect_epoch)
+    ) -> Change:
+        """Parse the options; raise `CtlError` if the server or the request id is invalid."""
+        return cls(parse_endpoint(instance), plan, reason, expect_epoch, parse_request_id(request_id))
 
+    async def run(self, session: CommandSession, request: Any, result: str) -> Exit:
+        """Request a change or its plan, show it, and return the exit code.
 
-_FIELDS: Final = {"wait": "timeout", "below": "source", "sibling": "source"}
-"""Fields of requests, by the options that have other names; `--timeout` is that of the whole call."""
+        Args:
+            request: A request of `TopologyService` with the fields that only it has; its type selects the method.
+            result: The sentence after a success, with `{instance}` and `{source}`, which is the new source.
+        """
+        common = {"instance": self.instance, "reason": self.reason, "owner": requester()}
+        request.MergeFrom(type(request)(request_id=self.request_id, validate_only=self.plan, **common))
+        call: Call[Any] = TOPOLOGY.call(attrgetter(request.DESCRIPTOR.name.removesuffix("Request")), request)
+        if self.plan:
+            return await self._show_plan(session, request, call)
+        request.expected_epoch = await expected_epoch(session.suite, self.instance, self.epoch)
+        progress = asyncio.create_task(self._show_progress(session))
+        try:
+            with continues(f"the change continues if it has started; `primacy recoveries {self.request_id}` shows it"):
+                change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
+        finally:
+            progress.cancel()
+        sources = [step.source for step in change.steps if step.source] or [change.source]
+        sentence = result.format(instance=change.instance, source=sources[-1])
+        session.show(lambda: change_lines(change, sentence), change)
+        return _EXITS.get(change.state, Exit.REFUSED)
 
-
-def changing(
-    method: Method[topology_pb2_grpc.TopologyServiceAsyncStub, RequestT, Any],
-    request: type[RequestT],
-    app: typer.Typer | None = None,
-    name: str | None = None,
-) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Turn a function without a body into a command: its parameters are fields of the request.
-
-    Args:
-        method: Selects the method from its stub.
-        request: Class of the request.
-        app: The app to add the command to; None = the caller adds it.
-        name: Name of the command; None = the name of the function.
-    """
-
-    def decorate(declared: Callable[..., None]) -> Callable[..., None]:
-        async def change(common: ChangeOptions, session: CommandSession, **given: Any) -> Exit:
-            named = {_FIELDS.get(name, name): value for name, value in given.items()}
-            fields = {**fields_of(request, named), **common.fields, "expected_epoch": common.epoch}
-            if not common.plan:
-                member = str(parse_instance(named["instance"]))
-                fields["expected_epoch"] = await expected_epoch(session.suite, member, common.epoch)
-            asked = request(**fields)
-            return await _request_change(session, method, asked, plan=common.plan)
-
-        return command(app, name, timeout=DEFAULT_TIMEOUT)(with_parameters_of(declared, change))
-
-    return decorate
-
-
-async def _request_change(
-    session: CommandSession,
-    method: Method[topology_pb2_grpc.TopologyServiceAsyncStub, RequestT, Any],
-    request: RequestT,
-    *,
-    plan: bool,
-) -> Exit:
-    """Request a change or its plan, show the result, and exit with its code."""
-    call = TOPOLOGY.call(method, request)
-    if plan:
+    async def _show_plan(self, session: CommandSession, request: Any, call: Call[Any]) -> Exit:
+        epoch = self.epoch
+        if epoch is None:
+            lookup = RECOVERY.call(lambda stub: stub.GetEpoch, recovery_pb2.GetEpochRequest(cluster=self.instance))
+            with contextlib.suppress(CtlError):  # The plan is of use without it, for example without a leader.
+                epoch = (await session.suite.first(lookup)).epoch
+        if epoch is not None:
+            request.expected_epoch = epoch
         planned: recovery_pb2.TopologyChange = (await session.suite.first(call)).change
-        session.show(lambda: change_lines(planned), planned)
+        how_to_run = [] if planned.refusal or epoch is None else [run_plan_line(epoch)]
+        session.show(lambda: [*change_lines(planned), *how_to_run], planned)
         return Exit.REFUSED if planned.refusal else Exit.OK
-    with continues("the change continues if it has started; `primacy recoveries` shows it"):
-        change: recovery_pb2.TopologyChange = (await session.suite.leader(call)).change
-    session.show(lambda: change_lines(change), change)
-    return _EXITS.get(change.state, Exit.REFUSED)
+
+    async def _show_progress(self, session: CommandSession) -> None:
+        """Show the steps of the change until cancelled. Its record has the id of the request."""
+        progress, suite = Progress(session), session.suite
+        call = RECOVERY.call(
+            lambda stub: stub.GetRecovery, recovery_pb2.GetRecoveryRequest(recovery_id=self.request_id)
+        )
+        while True:
+            await asyncio.sleep(_PROGRESS_S)
+            with contextlib.suppress(CtlError):  # It is not registered yet, or the call itself reports the failure.
+                recovery = (await suite.first(call, await suite.current() or suite.nodes)).recovery
+                progress.show(step for step in recovery.steps if step.state == step.STATE_RUNNING)
 
 
-@changing(lambda stub: stub.Relocate, pb.RelocateRequest)
-def relocate(
-    instance: InstanceArgument, below: BelowOption, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT
-) -> None:
-    """Move a replica below any other server.
+def _waiting(channel: str, step_timeout: str) -> dict[str, Any]:
+    """Return the fields of a change of one channel that waits for the replica."""
+    return {"channel": channel or None, "timeout": parse_span(step_timeout)}
+
+
+_MOVED: Final = "{instance} now replicates from {source}."
+
+
+@command(timeout=_TIMEOUT)
+async def relocate(
+    change: Change,
+    session: CommandSession,
+    below: Annotated[str, typer.Option(metavar="HOST:PORT", help="Move it below this server.")] = "",
+    replicas: Annotated[
+        bool, typer.Option("--replicas", help="With --below: move its replicas instead; it may be dead.")
+    ] = False,
+    up: Annotated[bool, typer.Option("--up", help="Move it one level up, to the source of its source.")] = False,
+    take_siblings: Annotated[bool, typer.Option("--take-siblings", help="Move its siblings below it.")] = False,
+    take_source: Annotated[
+        bool, typer.Option("--take-source", help="Swap it with its source, which must not be the primary.")
+    ] = False,
+    regroup: Annotated[
+        bool, typer.Option("--regroup", help="Move its replicas below the most advanced of them; it may be dead.")
+    ] = False,
+    co_primary: Annotated[
+        bool, typer.Option("--co-primary", help="Make its primary replicate from it, too; it stays read-only.")
+    ] = False,
+    only: Annotated[
+        str,
+        typer.Option(metavar="TEXT", help="With --replicas or --take-siblings: only servers that contain this text."),
+    ] = "",
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Move replicas to another source.
 
     Uses GTID, or file and position for a sibling or the source's source. Refuses invalid moves with the reason: loops,
     purged or errant transactions, incompatible versions or formats. A failed move is rolled back. Exit code 0 if done,
-    1 if refused or rolled back.
+    1 if refused or rolled back, 5 if only some of several replicas were moved.
     """
+    if sum((bool(below), up, take_siblings, take_source, regroup, co_primary)) != 1:
+        moves = "--below HOST:PORT, --up, --take-siblings, --take-source, --regroup, --co-primary"
+        raise CtlError(f"specify one of {moves}", Exit.USAGE)
+    if replicas and not below:
+        raise CtlError("--replicas needs --below", Exit.USAGE)
+    if only and not (replicas or take_siblings):
+        raise CtlError("--only needs --replicas or --take-siblings", Exit.USAGE)
+    if channel and (replicas or take_siblings or take_source or regroup):
+        raise CtlError("--channel applies only to the move of one replica", Exit.USAGE)
+    timeout, one_channel = parse_span(step_timeout), _waiting(channel, step_timeout)
+    if replicas:
+        request = pb.RelocateReplicasRequest(source=parse_endpoint(below), pattern=only, timeout=timeout)
+        return await change.run(session, request, "The selected replicas of {instance} now replicate from {source}.")
+    if below:
+        return await change.run(session, pb.RelocateRequest(source=parse_endpoint(below), **one_channel), _MOVED)
+    if up:
+        return await change.run(session, pb.MoveUpRequest(**one_channel), _MOVED)
+    if take_siblings:
+        result = "The selected siblings of {instance} now replicate from it."
+        return await change.run(session, pb.TakeSiblingsRequest(pattern=only, timeout=timeout), result)
+    if take_source:
+        result = "{instance} has changed places with its source, which now replicates from it."
+        return await change.run(session, pb.TakeSourceRequest(timeout=timeout), result)
+    if regroup:
+        result = "The other replicas of {instance} now replicate from {source}."
+        return await change.run(session, pb.RegroupReplicasRequest(timeout=timeout), result)
+    result = "{instance} and its primary now replicate from each other; {instance} is read-only."
+    return await change.run(session, pb.MakeCoPrimaryRequest(**one_channel), result)
 
 
-@changing(lambda stub: stub.RelocateReplicas, pb.RelocateReplicasRequest)
-def relocate_replicas(
-    instance: InstanceArgument, below: BelowOption, pattern: OnlyOption = "", wait: WaitOption = DEFAULT_WAIT
-) -> None:
-    """Move all replicas of a server, which may be dead, below another one.
-
-    A replica that cannot be moved is left unchanged, with the reason. Exit code 5 if only some were moved.
-    """
-
-
-@changing(lambda stub: stub.Repoint, pb.RepointRequest)
-def repoint(
-    instance: InstanceArgument,
-    source: Annotated[str, typer.Option(metavar="HOST:PORT", help="New source; default: the current one.")] = "",
-    channel: ChannelOption = "",
-    wait: WaitOption = DEFAULT_WAIT,
-) -> None:
-    """Point a replica at its source again, or at another one.
-
-    Transactions that were received but not applied are fetched again.
-    """
-
-
-@changing(lambda stub: stub.MoveUp, pb.MoveUpRequest)
-def move_up(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Move a replica one level up, to the source of its source."""
-
-
-@changing(lambda stub: stub.MoveBelow, pb.MoveBelowRequest)
-def move_below(
-    instance: InstanceArgument, sibling: BelowOption, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT
-) -> None:
-    """Move a replica below one of its siblings."""
-
-
-@changing(lambda stub: stub.TakeSiblings, pb.TakeSiblingsRequest)
-def take_siblings(instance: InstanceArgument, pattern: OnlyOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Move all siblings of a replica below it."""
-
-
-@changing(lambda stub: stub.MakeCoPrimary, pb.MakeCoPrimaryRequest)
-def make_co_primary(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Make a primary replicate from one of its replicas, too; the replica stays read-only."""
-
-
-@changing(lambda stub: stub.Detach, pb.DetachRequest)
-def detach(instance: InstanceArgument, channel: ChannelOption = "") -> None:
-    """Detach a replica from its source in a way that `reattach` can undo."""
-
-
-@changing(lambda stub: stub.Reattach, pb.ReattachRequest)
-def reattach(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Reattach a replica that `detach` has detached."""
-
-
-@changing(lambda stub: stub.SetReadOnly, pb.SetReadOnlyRequest)
-def read_only(instance: InstanceArgument, read_only: Annotated[str, typer.Argument(metavar="on|off")]) -> None:
+@command(timeout=_TIMEOUT)
+async def read_only(change: Change, session: CommandSession, value: SwitchArgument) -> Exit:
     """Make a server read-only (on) or writable (off).
 
     Refuses to create a second writable primary.
     """
+    is_on = value is Switch.ON
+    result = "{instance} is now read-only." if is_on else "{instance} is now writable."
+    return await change.run(session, pb.SetReadOnlyRequest(read_only=is_on), result)
 
 
-@changing(lambda stub: stub.SetSemiSync, pb.SetSemiSyncRequest)
-def semi_sync(
-    instance: InstanceArgument,
-    source_side: Annotated[
-        str, typer.Option("--source", metavar="on|off", help="As source: wait for acknowledgements of replicas.")
-    ] = "",
-    replica_side: Annotated[
-        str, typer.Option("--replica", metavar="on|off", help="As replica: acknowledge transactions.")
-    ] = "",
-) -> None:
-    """Enable or disable semi-synchronous replication on either side of a server.
+@command(timeout=_TIMEOUT)
+async def semi_sync(
+    change: Change,
+    session: CommandSession,
+    source: Annotated[Switch | None, typer.Option(help="As source: wait for acknowledgements of replicas.")] = None,
+    replica: Annotated[Switch | None, typer.Option(help="As replica: acknowledge transactions.")] = None,
+) -> Exit:
+    """Enable or disable semi-synchronous replication.
 
     Refused if commits would then wait for acknowledgements that no replica sends.
     """
+    sides = {side: value for side, value in (("source", source), ("replica", replica)) if value}
+    if not sides:
+        raise CtlError("specify --source on|off, --replica on|off, or both", Exit.USAGE)
+    request = pb.SetSemiSyncRequest(
+        source_side=None if source is None else source is Switch.ON,
+        replica_side=None if replica is None else replica is Switch.ON,
+    )
+    states = " and ".join(f"{value} as a {side}" for side, value in sides.items())
+    return await change.run(session, request, f"Semi-synchronous replication of {{instance}} is now {states}.")
 
 
-@changing(lambda stub: stub.PurgeBinaryLogs, pb.PurgeBinaryLogsRequest)
-def purge_logs(
-    instance: InstanceArgument,
-    oldest_log: Annotated[
-        str,
-        typer.Option(
-            "--keep-from", metavar="LOG", help="Oldest binary log to keep; default: the oldest that a replica needs."
-        ),
+@command(timeout=_TIMEOUT)
+async def purge_logs(
+    change: Change,
+    session: CommandSession,
+    keep_from: Annotated[
+        str, typer.Option(metavar="LOG", help="Oldest binary log to keep; default: the oldest that a replica needs.")
     ] = "",
-) -> None:
+) -> Exit:
     """Purge binary logs that no replica needs."""
+    request = pb.PurgeBinaryLogsRequest(oldest_log=keep_from)
+    return await change.run(session, request, "The old binary logs of {instance} are purged.")
 
 
-@changing(lambda stub: stub.KillQuery, pb.KillQueryRequest)
-def kill_query(
-    instance: InstanceArgument,
+@command(timeout=_TIMEOUT)
+async def kill_query(
+    change: Change,
+    session: CommandSession,
     connection_id: Annotated[int, typer.Argument(metavar="ID", min=1, help="Id of the session.")],
     whole_session: Annotated[
         bool, typer.Option("--session", help="End the whole session, not only its statement.")
     ] = False,
-) -> None:
+) -> Exit:
     """Kill the running statement of a session."""
+    request = pb.KillQueryRequest(connection_id=connection_id, whole_session=whole_session)
+    killed = "Session" if whole_session else "The statement of session"
+    return await change.run(session, request, f"{killed} {connection_id} on {{instance}} was killed.")
 
 
-app = typer.Typer(name="replication", help="Start, stop and fix the replication of one replica.", no_args_is_help=True)
+replication = typer.Typer(help="Start, stop and fix the replication of one replica.", no_args_is_help=True)
 
 
-@changing(lambda stub: stub.StartReplication, pb.StartReplicationRequest, app)
-def start(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
+@command(replication, timeout=_TIMEOUT)
+async def start(
+    change: Change,
+    session: CommandSession,
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
     """Start both replication threads, and wait until they are running."""
+    request = pb.StartReplicationRequest(**_waiting(channel, step_timeout))
+    return await change.run(session, request, "Replication on {instance} is running.")
 
 
-@changing(lambda stub: stub.StopReplication, pb.StopReplicationRequest, app)
-def stop(
-    instance: InstanceArgument,
-    nicely: Annotated[bool, typer.Option("--drain", help="Apply all received transactions first.")] = False,
+@command(replication, timeout=_TIMEOUT)
+async def stop(
+    change: Change,
+    session: CommandSession,
+    drain: Annotated[bool, typer.Option("--drain", help="Apply all received transactions first.")] = False,
     channel: ChannelOption = "",
-    wait: WaitOption = DEFAULT_WAIT,
-) -> None:
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
     """Stop both replication threads."""
+    request = pb.StopReplicationRequest(nicely=drain, **_waiting(channel, step_timeout))
+    return await change.run(session, request, "Replication on {instance} is stopped.")
 
 
-@changing(lambda stub: stub.RestartReplication, pb.RestartReplicationRequest, app)
-def restart(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Restart both replication threads."""
-
-
-@changing(lambda stub: stub.SkipTransaction, pb.SkipTransactionRequest, app)
-def skip(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Skip the transaction at which the applier stopped with an error."""
-
-
-@changing(lambda stub: stub.ResetReplica, pb.ResetReplicaRequest, app)
-def reset(instance: InstanceArgument, channel: ChannelOption = "") -> None:
-    """Remove the source with its account and all settings; this cannot be undone."""
-
-
-@changing(lambda stub: stub.ChangeDelay, pb.ChangeDelayRequest, app)
-def delay(
-    instance: InstanceArgument,
-    delay: Annotated[str, typer.Argument(metavar="DURATION")],
+@command(replication, timeout=_TIMEOUT)
+async def restart(
+    change: Change,
+    session: CommandSession,
     channel: ChannelOption = "",
-    wait: WaitOption = DEFAULT_WAIT,
-) -> None:
-    """Set the replication delay; 0s = no delay."""
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Restart both replication threads."""
+    request = pb.RestartReplicationRequest(**_waiting(channel, step_timeout))
+    return await change.run(session, request, "Replication on {instance} was restarted.")
 
 
-@changing(lambda stub: stub.EnableGtid, pb.EnableGtidRequest, app, "gtid-on")
-def gtid_on(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Enable GTID positioning."""
+@command(replication, timeout=_TIMEOUT)
+async def skip(
+    change: Change,
+    session: CommandSession,
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Skip the transaction at which the applier stopped with an error."""
+    request = pb.SkipTransactionRequest(**_waiting(channel, step_timeout))
+    return await change.run(session, request, "{instance} has skipped the transaction.")
 
 
-@changing(lambda stub: stub.DisableGtid, pb.DisableGtidRequest, app, "gtid-off")
-def gtid_off(instance: InstanceArgument, channel: ChannelOption = "", wait: WaitOption = DEFAULT_WAIT) -> None:
-    """Disable GTID positioning; the replica then uses file and position."""
+@command(replication, timeout=_TIMEOUT)
+async def repoint(
+    change: Change,
+    session: CommandSession,
+    source: Annotated[str, typer.Option(metavar="HOST:PORT", help="New source; default: the current one.")] = "",
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Point a replica at its source again, or at another one.
+
+    Transactions that were received but not applied are fetched again.
+    """
+    request = pb.RepointRequest(source=parse_endpoint(source) if source else None, **_waiting(channel, step_timeout))
+    return await change.run(session, request, "{instance} was re-pointed.")
 
 
-errant_app = typer.Typer(
-    name="errant", help="Errant transactions: those that a replica has but its primary lacks.", no_args_is_help=True
-)
+@command(replication, timeout=_TIMEOUT)
+async def detach(change: Change, session: CommandSession, channel: ChannelOption = "") -> Exit:
+    """Detach a replica from its source in a way that `reattach` can undo."""
+    result = "{instance} is detached; `primacy replication reattach {instance}` undoes this."
+    return await change.run(session, pb.DetachRequest(channel=channel or None), result)
 
 
-@command(errant_app, timeout="5s")
+@command(replication, timeout=_TIMEOUT)
+async def reattach(
+    change: Change,
+    session: CommandSession,
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Reattach a replica that `detach` has detached."""
+    request = pb.ReattachRequest(**_waiting(channel, step_timeout))
+    return await change.run(session, request, "{instance} is attached to its source again.")
+
+
+@command(replication, timeout=_TIMEOUT)
+async def delay(
+    change: Change,
+    session: CommandSession,
+    duration: Annotated[str, typer.Argument(metavar="DURATION")],
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Set the replication delay; 0s removes it."""
+    is_zero = duration in ("0", "0s")
+    request = pb.ChangeDelayRequest(
+        delay=Duration() if is_zero else parse_span(duration), **_waiting(channel, step_timeout)
+    )
+    result = "{instance} has no delay now." if is_zero else f"{{instance}} now has a delay of {duration}."
+    return await change.run(session, request, result)
+
+
+@command(replication, timeout=_TIMEOUT)
+async def gtid(
+    change: Change,
+    session: CommandSession,
+    value: SwitchArgument,
+    channel: ChannelOption = "",
+    step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+) -> Exit:
+    """Make a replica use GTID positioning (on), or file and position (off)."""
+    fields = _waiting(channel, step_timeout)
+    if value is Switch.ON:
+        return await change.run(session, pb.EnableGtidRequest(**fields), "{instance} now uses GTID positioning.")
+    return await change.run(session, pb.DisableGtidRequest(**fields), "{instance} now uses file and position.")
+
+
+@command(replication, timeout=_TIMEOUT)
+async def reset(change: Change, session: CommandSession, channel: ChannelOption = "") -> Exit:
+    """Remove the source with its account and all settings; this cannot be undone."""
+    request = pb.ResetReplicaRequest(channel=channel or None)
+    return await change.run(session, request, "The replication channel of {instance} was removed.")
+
+
+errant = typer.Typer(help="List, export or inject transactions that the primary lacks.", no_args_is_help=True)
+
+
+@command(errant, timeout="5s")
 async def show(session: CommandSession, cluster: OnlyClusterArgument = "") -> Exit:
     """List the instances with errant transactions. Exit code 5 if there are any."""
     request = discovery_pb2.GetTopologyRequest(cluster=cluster)
     snapshot = (await session.suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, request))).snapshot
-    errant = [
+    instances = [
         instance for instance in snapshot.instances if instance.errant_gtid_set or instance.errant_gtid_unknown_reason
     ]
-    endpoints = {instance.endpoint for instance in errant}
+    endpoints = {instance.endpoint for instance in instances}
     findings = (await list_findings(session.suite, cluster)).findings
     # Analysis compares servers without a source with the primary.
     apart = [finding for finding in findings if finding.gtid_set and finding.instance not in endpoints]
-    session.show(lambda: errant_lines(errant, apart), {"instances": errant, "findings": apart})
-    return Exit.WRONG if apart or any(instance.errant_gtid_set for instance in errant) else Exit.OK
+    session.show(lambda: errant_lines(instances, apart), {"instances": instances, "findings": apart})
+    return Exit.WRONG if apart or any(instance.errant_gtid_set for instance in instances) else Exit.OK
 
 
-command(errant_app, timeout="30s")(export)
+command(errant, timeout="30s")(export)
 
 
-@changing(lambda stub: stub.InjectEmpty, pb.InjectEmptyRequest, errant_app)
-def inject(
-    instance: InstanceArgument,
-    gtid_set: Annotated[
-        str, typer.Option("--only", metavar="GTIDS", help="GTID set to inject; default: all errant transactions.")
+@command(errant, timeout=_TIMEOUT)
+async def inject(
+    change: Change,
+    session: CommandSession,
+    only: Annotated[
+        str, typer.Option(metavar="GTIDS", help="GTID set to inject; default: all errant transactions.")
     ] = "",
     force: Annotated[bool, typer.Option("--force", help="Inject them even if they change data.")] = False,
-) -> None:
+) -> Exit:
     """Inject the errant transactions of a replica as empty transactions on the primary.
 
     This only makes the GTID sets equal, so it is for transactions that change no data, such as FLUSH. For all others,
     and on MariaDB, use `primacy rebuild`.
     """
-
-
-CHANGES: Final[tuple[Callable[..., Any], ...]] = (
-    relocate,
-    relocate_replicas,
-    repoint,
-    move_up,
-    move_below,
-    take_siblings,
-    make_co_primary,
-    detach,
-    reattach,
-    read_only,
-    semi_sync,
-    purge_logs,
-    kill_query,
-)
-CHANGE_GROUPS: Final[tuple[typer.Typer, ...]] = (app, errant_app)
+    result = "The primary now has empty transactions for the selected errant transactions of {instance}."
+    return await change.run(session, pb.InjectEmptyRequest(gtid_set=only, force=force), result)

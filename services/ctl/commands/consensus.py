@@ -5,6 +5,7 @@ The commands for a store start `python -m services.consensus.rescue`, which does
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,13 +14,22 @@ from typing import Annotated, Any, Final
 import typer
 from primacy.consensus.v1 import consensus_pb2 as pb
 
-from services.ctl.arguments import RequestIdOption, parse_optional_span, parse_request_id, parse_span, parse_uuid
+from services.ctl.arguments import (
+    PlanOption,
+    RequestIdOption,
+    WaitOption,
+    WaitTimeoutOption,
+    parse_optional_span,
+    parse_request_id,
+    parse_seconds,
+    parse_uuid,
+)
 from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite, known_nodes
 from services.ctl.failure import EXIT_CODES, CtlError, Exit
 from services.ctl.nodes import NodeAddress
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
-from services.ctl.session import CommandSession, OptionGroup, OutputOption, command
+from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, continues
 from services.ctl.text import line, strong
 from services.ctl.views.consensus import (
     changed_lines,
@@ -33,13 +43,12 @@ from services.ctl.views.consensus import (
 from services.shared.runtime.clock import utc_now
 
 consensus = typer.Typer(
-    name="consensus",
-    help="The Raft group: members, leadership, settings, stores.",
+    help="Inspect and change the Raft group of the nodes.",
     epilog=EXIT_CODES,
     no_args_is_help=True,
 )
+_POLL_S: Final = 0.5
 MemberArgument = Annotated[str, typer.Argument(metavar="MEMBER", help="A member: its name or its id.")]
-DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Show what would happen without doing it.")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Make the change even if it was refused as risky.")]
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node, as in its certificate.")]
 IdOption = Annotated[
@@ -91,9 +100,9 @@ class RequestOptions(OptionGroup):
     fields: dict[str, Any]
 
     @classmethod
-    def of(cls, dry_run: DryRunOption = False, request_id: RequestIdOption = "") -> RequestOptions:
+    def of(cls, plan: PlanOption = False, request_id: RequestIdOption = "") -> RequestOptions:
         """Parse the options; raise `CtlError` if the request id is not a UUID."""
-        return cls({"validate_only": dry_run, "request_id": parse_request_id(request_id)})
+        return cls({"validate_only": plan, "request_id": parse_request_id(request_id)})
 
 
 async def leader_status(suite: Suite) -> pb.GetStatusResponse:
@@ -225,16 +234,57 @@ def _show_change(session: CommandSession, text: str, request: Any, done: Any) ->
 
 
 @command(consensus, timeout="10s")
-async def replace(new: NewMember, options: RequestOptions, session: CommandSession, old: MemberArgument) -> None:
+async def replace(
+    old: MemberArgument,
+    new: NewMember,
+    options: RequestOptions,
+    session: CommandSession,
+    wait: WaitOption = True,
+    wait_timeout: WaitTimeoutOption = "10m",
+) -> Exit:
     """Replace a member: the new one is added, catches up and becomes a voter; then the old one is removed.
 
-    Returns as soon as the group has recorded the replacement. The leader then completes it, even after a change of
-    leader. `primacy consensus status` shows its progress.
+    Start the new member before this command, or while it waits. The group completes the replacement even after Ctrl-C
+    or a change of leader. Exit code 1 if it was cancelled.
     """
+    limit_s = parse_seconds(wait_timeout)
     old_member = await find_member(session.suite, old)
     request = pb.ReplaceMemberRequest(old_member_id=old_member.member_id, new_member=new.member, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.ReplaceMember, request))
-    session.show(lambda: replacement_lines(done.replacement, done.warnings, request.validate_only), done)
+    if request.validate_only or not wait:
+        session.show(lambda: replacement_lines(done.replacement, done.warnings, request.validate_only), done)
+        return Exit.OK
+    session.show_progress(*replacement_lines(done.replacement, done.warnings, False))
+    still_running = "the group continues the replacement; `primacy consensus status` shows it"
+    try:
+        with continues(still_running):
+            async with asyncio.timeout(limit_s):
+                await _follow_replacement(session, done.replacement)
+    except TimeoutError:
+        raise CtlError(still_running, Exit.UNAVAILABLE) from None
+    is_done = done.replacement.state == pb.Replacement.STATE_DONE
+    result = f"{new.member.name} has replaced {old_member.name}." if is_done else "The replacement was cancelled."
+    session.show(lambda: [line(result)], done)
+    return Exit.OK if is_done else Exit.REFUSED
+
+
+async def _follow_replacement(session: CommandSession, replacement: pb.Replacement) -> None:
+    """Show each state of a replacement, and keep `replacement.state` current until it has ended."""
+    while replacement.state not in (replacement.STATE_DONE, replacement.STATE_CANCELLED):
+        await asyncio.sleep(_POLL_S)
+        try:
+            group = await leader_status(session.suite)
+        except CtlError:
+            continue  # The member that is replaced may have been the leader.
+        if group.role != pb.ROLE_LEADER:
+            continue  # A follower may not have applied the replacement yet.
+        states = {running.replacement_id: running.state for running in group.replacements}
+        if replacement.replacement_id not in states:
+            has_stayed = any(member.member_id == replacement.old_member_id for member in group.members)
+            replacement.state = replacement.STATE_CANCELLED if has_stayed else replacement.STATE_DONE
+        elif states[replacement.replacement_id] != replacement.state:
+            replacement.state = states[replacement.replacement_id]
+            session.show_progress(*replacement_lines(replacement, (), False))
 
 
 @command(consensus, timeout="10s")
@@ -285,32 +335,22 @@ async def transfer(
     member: Annotated[
         str, typer.Argument(metavar="MEMBER", help="New leader: name or id; default: the most suitable member.")
     ] = "",
+    hold: Annotated[
+        str, typer.Option(metavar="DURATION", help="Keep the former leader from campaigning for this time.")
+    ] = "",
     force: ForceOption = False,
-    dry_run: DryRunOption = False,
+    plan: PlanOption = False,
 ) -> None:
     """Transfer leadership, without losing a lease in between.
 
     A running recovery first finishes its step, and continues on the new leader's node.
     """
     target = (await find_member(session.suite, member)).member_id if member else 0
-    request = pb.TransferLeadershipRequest(member_id=target, force=force, validate_only=dry_run)
+    request = pb.TransferLeadershipRequest(
+        member_id=target, hold=parse_optional_span(hold), force=force, validate_only=plan
+    )
     done = await session.suite.leader(GROUP.call(lambda stub: stub.TransferLeadership, request))
-    session.show(lambda: [leads_line(done.leader, done.term, dry_run)], done)
-
-
-@command(consensus, timeout="15s")
-async def step_down(
-    session: CommandSession,
-    hold: Annotated[
-        str, typer.Option(metavar="DURATION", help="How long the former leader does not campaign afterwards.")
-    ] = "10s",
-    force: ForceOption = False,
-    dry_run: DryRunOption = False,
-) -> None:
-    """Make the leader step down in favour of the most suitable member, and stay a follower for a while."""
-    request = pb.TransferLeadershipRequest(hold=parse_span(hold), force=force, validate_only=dry_run)
-    done = await session.suite.leader(GROUP.call(lambda stub: stub.TransferLeadership, request))
-    session.show(lambda: [leads_line(done.leader, done.term, dry_run)], done)
+    session.show(lambda: [leads_line(done.leader, done.term, plan)], done)
 
 
 @command(consensus, timeout="10s")
@@ -355,15 +395,15 @@ async def raise_version(
     version: Annotated[
         int, typer.Argument(metavar="VERSION", help="Default: the newest that every voter supports.")
     ] = 0,
-    dry_run: DryRunOption = False,
+    plan: PlanOption = False,
 ) -> None:
     """Activate a newer group version, once all members have been upgraded.
 
     This cannot be undone: members that do not support it can no longer participate.
     """
-    request = pb.RaiseGroupVersionRequest(version=version, validate_only=dry_run)
+    request = pb.RaiseGroupVersionRequest(version=version, validate_only=plan)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.RaiseGroupVersion, request))
-    verb = "would use" if dry_run else "uses"
+    verb = "would use" if plan else "uses"
     session.show(lambda: [line(f"the group {verb} version ", strong(str(done.version)))], done)
 
 

@@ -42,11 +42,11 @@ async def findings(
         bool, typer.Option("--all", help="Also show each finding caused by the loss of a data centre.")
     ] = False,
 ) -> Exit:
-    """List current problems, most urgent first, with the cause and the command that fixes them.
+    """List current problems with their causes and remedies.
 
-    Exit code 5 if there are any; new findings that may only be a restart or a switchover do not count yet, nor do
-    warnings about servers in downtime. Exit code 4 if there are none but the evidence is old, or if no service
-    responds.
+    The most urgent come first. Exit code 5 if there are any; new findings that may only be a restart or a switchover do
+    not count yet, nor do warnings about servers in downtime. Exit code 4 if there are none but the evidence is old, or
+    if no service responds.
     """
     if advice and changes:
         raise CtlError("--advice and --changes cannot be combined", Exit.USAGE)
@@ -95,7 +95,7 @@ async def blockers(
         ),
     ] = False,
 ) -> Exit:
-    """List findings that need a recovery but are blocked, with the reason and how to unblock them.
+    """List blocked recoveries, and how to unblock them.
 
     Shows the view of the leader's node, or of another one if that does not respond. Exit code 5 if there are any.
     """
@@ -127,7 +127,7 @@ async def explain(
         bool, typer.Option("--full", help="For rules that do not apply, also show the conditions that are met.")
     ] = False,
 ) -> None:
-    """Explain the finding of an instance: rules, verdict, blockers.
+    """Explain why a server has a finding, or has none.
 
     Shows the last readings of the servers and the views of all nodes. Then every rule of the analysis in order, with
     its conditions (+ met, - not met) and the observed values; for a rule that does not apply, only the conditions that

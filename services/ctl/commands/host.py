@@ -13,7 +13,7 @@ from services.ctl.failure import Exit
 from services.ctl.session import CommandSession, command
 from services.ctl.views.topology import cleared_lines, host_lines, resolved_lines
 
-app = typer.Typer(name="host", help="Host names as resolved by the nodes.", no_args_is_help=True)
+app = typer.Typer(help="Show or clear the DNS results of the nodes.", no_args_is_help=True)
 
 
 @command(app, "list")

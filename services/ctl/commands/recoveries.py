@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import re
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Annotated, Final
@@ -28,7 +28,8 @@ from services.ctl.client import DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import Line, bad, good, line, strong, warn
-from services.ctl.views.recoveries import recoveries_lines, recovery_lines
+from services.ctl.views.plan import progress_line
+from services.ctl.views.recoveries import recoveries_lines, recovery_lines, result_lines
 from services.shared.runtime.clock import utc_now
 
 
@@ -43,10 +44,24 @@ async def follow(suite: Suite, recovery_id: str) -> AsyncIterator[pb.Recovery]:
             return
 
 
-async def until_ended(
-    suite: Suite, recovery_id: str, limit_s: float, changed: Callable[[pb.Recovery], None] = lambda _: None
-) -> pb.Recovery:
-    """Return a recovery after it has ended; raise `CtlError` if that takes longer than the limit."""
+class Progress:
+    """Prints each step of a recovery when it ends, and while it waits for something; no line is printed twice."""
+
+    def __init__(self, session: CommandSession) -> None:
+        self._session = session
+        self._shown: set[tuple[int, Line]] = set()
+
+    def show(self, steps: Iterable[pb.Step]) -> None:
+        for step in steps:
+            content = progress_line(step)
+            if content and (step.number, content) not in self._shown:
+                self._shown.add((step.number, content))
+                self._session.show_progress(content)
+
+
+async def until_ended(session: CommandSession, recovery_id: str, limit_s: float) -> pb.Recovery:
+    """Show the progress of a recovery and its result, and return it; raise `CtlError` after the limit."""
+    progress = Progress(session)
     still_running = (
         f"recovery {recovery_id} is still running: "
         f"`primacy recoveries {recovery_id}` shows it, `primacy cancel {recovery_id}` stops it"
@@ -54,11 +69,12 @@ async def until_ended(
     try:
         with continues(still_running):
             async with asyncio.timeout(limit_s):
-                async for recovery in follow(suite, recovery_id):
-                    changed(recovery)
-                return recovery
+                async for recovery in follow(session.suite, recovery_id):
+                    progress.show(recovery.steps)
     except TimeoutError:
         raise CtlError(still_running, Exit.UNAVAILABLE) from None
+    session.show(lambda: result_lines(recovery), recovery)
+    return recovery
 
 
 def ended(recovery: pb.Recovery) -> bool:
@@ -83,19 +99,14 @@ def outcome(recovery: pb.Recovery) -> Exit:
             return Exit.WRONG
 
 
-async def show_started(
-    session: CommandSession,
-    begun: pb.Recovery,
-    wait_s: float | None,
-    changed: Callable[[pb.Recovery], None] = lambda _: None,
-) -> Exit:
-    """Show a recovery that was just started, after its end if `wait_s` sets a longest wait in seconds."""
+async def show_started(session: CommandSession, begun: pb.Recovery, wait_s: float | None) -> Exit:
+    """Show a recovery that was just started: until its end, at most for `wait_s` seconds; None = only its id."""
     if wait_s is None:
-        session.show(lambda: [line("recovery ", strong(begun.recovery_id), " started")], begun)
+        watch = f"`primacy recoveries {begun.recovery_id} --watch` shows its progress"
+        session.show(lambda: [line("Recovery ", strong(begun.recovery_id), f" has started; {watch}.")], begun)
         return Exit.OK
-    ended = await until_ended(session.suite, begun.recovery_id, wait_s, changed)
-    session.show(lambda: recovery_lines(ended), ended)
-    return outcome(ended)
+    session.show_progress(line("recovery ", strong(begun.recovery_id), " started"))
+    return outcome(await until_ended(session, begun.recovery_id, wait_s))
 
 
 _LOOK_AGAIN_S: Final = 1.0
@@ -262,7 +273,12 @@ async def acknowledge(
     if request.recovery_id:
         request.recovery_id = await _whole_id(session.suite, request.recovery_id)
     answer = await session.suite.first(RECOVERY.call(lambda stub: stub.Acknowledge, request))
-    session.show(lambda: [line(f"newly acknowledged: {answer.count}")], answer)
+    session.show(
+        lambda: [line(_ACKNOWLEDGED.get(answer.count, f"{answer.count} recoveries were acknowledged."))], answer
+    )
+
+
+_ACKNOWLEDGED: Final = {0: "No recovery was left to acknowledge.", 1: "One recovery was acknowledged."}
 
 
 async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, comment: str) -> None:
@@ -272,7 +288,7 @@ async def _acknowledge_rewind(session: CommandSession, server: str, owner: str, 
     for answer in await session.suite.every(call, await known_nodes(session.suite)):
         if answer.error is not None:
             raise CtlError(f"not acknowledged on {answer.node}: {answer.error}", answer.error.exit_code)
-    session.show(lambda: [line(good("acknowledged"), ": ", strong(server))], {"acknowledged": server})
+    session.show(lambda: [line("The rewind of ", strong(server), " was acknowledged.")], {"acknowledged": server})
 
 
 def _request(target: str, cluster: str, *, everything: bool) -> policy_pb2.AcknowledgeRequest:
@@ -294,27 +310,26 @@ async def cancel(
         str, typer.Argument(metavar="ID", help="Id of a recovery; `primacy recoveries` lists them.")
     ],
     reason: ReasonOption = "",
-    wait: WaitOption = False,
+    wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "1m",
 ) -> Exit:
     """Cancel a recovery before a new primary is promoted, and undo its changes.
 
     The rollback starts when the running step has ended. Refused with exit code 1 if the promotion has already started.
-    With --wait: exit code 0 if the recovery was cancelled, 5 if it ended in another way.
+    Exit code 0 if the recovery was cancelled, 5 if it ended in another way.
     """
     wait_s = parse_seconds(wait_timeout)
     request = pb.CancelRecoveryRequest(owner=requester(), reason=reason)
     request.recovery_id = await _whole_id(session.suite, recovery_id)
     recovery = (await session.suite.leader(RECOVERY.call(lambda stub: stub.CancelRecovery, request))).recovery
     if not wait:
-        session.show(lambda: [line("recovery ", strong(recovery.recovery_id), " is being rolled back")], recovery)
+        session.show(lambda: [line("Recovery ", strong(recovery.recovery_id), " is being rolled back.")], recovery)
         return Exit.OK
-    ended = await until_ended(session.suite, recovery.recovery_id, wait_s)
-    session.show(lambda: recovery_lines(ended), ended)
+    ended = await until_ended(session, recovery.recovery_id, wait_s)
     return Exit.OK if ended.state == pb.Recovery.STATE_CANCELLED else Exit.WRONG
 
 
-notify = typer.Typer(name="notify", help="Messages to people about recoveries.", no_args_is_help=True)
+notify = typer.Typer(help="Test the messages that report recoveries to people.", no_args_is_help=True)
 
 
 @command(notify, "test", timeout="40s")

@@ -20,7 +20,7 @@ from services.ctl.views.haproxy import SCRIPT, STATE_FILE, Gateways, RoutedClust
 from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
 
-app = typer.Typer(name="routing", help="Configurations of load balancers.", no_args_is_help=True)
+app = typer.Typer(help="Print the configuration of a load balancer.", no_args_is_help=True)
 
 
 @command(app, "haproxy")

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Annotated, Final
 
-import grpc
 import typer
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2 as pb
 
@@ -25,7 +22,7 @@ from services.ctl.client import (
     open_ctl_channel,
 )
 from services.ctl.failure import CtlError, Exit
-from services.ctl.health_check import EXIT_CODES, NOT_SERVING, SERVING, UNKNOWN, UNREACHABLE, http_health
+from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_health, http_health
 from services.ctl.nodes import NodeAddress, Service
 from services.ctl.output import OutputFormat, all_pages, json_line
 from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
@@ -38,28 +35,13 @@ if TYPE_CHECKING:
     from services.ctl.settings import CtlSettings
 
 
-async def check(channel: grpc.aio.Channel, timeout_s: float, name: str = "") -> str:
-    """Return `SERVING`, `NOT_SERVING`, `UNKNOWN` or `UNREACHABLE` for a health name; empty = the whole process."""
-    request = health_pb2.HealthCheckRequest(service=name)
-    try:
-        answer = await health_pb2_grpc.HealthStub(channel).Check(request, timeout=timeout_s)  # type: ignore[attr-defined]
-    except grpc.aio.AioRpcError as error:
-        return UNKNOWN if error.code() is grpc.StatusCode.NOT_FOUND else UNREACHABLE
-    return SERVING if answer.status == health_pb2.HealthCheckResponse.SERVING else NOT_SERVING
-
-
-async def check_gateway(endpoint: str, timeout_s: float, settings: CtlSettings | None) -> str:
-    """Return the health of a gateway, which speaks HTTP, as `check` does."""
-
-    def secure(plain: socket.socket) -> socket.socket:
-        assert settings is not None
+async def _gateway_health(endpoint: str, timeout_s: float, settings: CtlSettings | None) -> str:
+    tls = None
+    if settings is not None and settings.tls_enabled:
         authorities, key, certificate = settings.tls_files
-        context = ssl.create_default_context(cafile=str(authorities))
-        context.load_cert_chain(certificate, key)
-        return context.wrap_socket(plain, server_hostname=endpoint.rpartition(":")[0].strip("[]"))
-
-    with_tls = settings is not None and settings.tls_enabled
-    return await asyncio.to_thread(http_health, endpoint, timeout_s, secure if with_tls else None)
+        tls = ssl.create_default_context(cafile=str(authorities))
+        tls.load_cert_chain(certificate, key)
+    return await asyncio.to_thread(http_health, endpoint, timeout_s, tls)
 
 
 _GET_PROBES: Final = DISCOVERY.call(lambda stub: stub.GetDiscoveryStatus, discovery_pb2.GetDiscoveryStatusRequest())
@@ -73,10 +55,11 @@ async def status(
         bool, typer.Option("--full", help="Show every cluster and condition, each node, and ignored endpoints.")
     ] = False,
 ) -> Exit:
-    """Show whether clusters and nodes are healthy, with the evidence, and what a failover would do now.
+    """Show whether clusters and nodes are healthy.
 
-    Exit code 0 only if the verdict is healthy; 4 if no node returns a verdict; otherwise 5. With --full, one line per
-    node: role, term, lease, voters in contact, log committed/applied, services.
+    Shows the evidence, and what a failover would do now. Exit code 0 only if the verdict is healthy; 4 if no node
+    returns a verdict; otherwise 5. With --full, one line per node: role, term, lease, voters in contact, log
+    committed/applied, services.
     """
     suite, failure = session.suite, Exit.WRONG
     try:
@@ -132,8 +115,8 @@ async def _healths(suite: Suite, node: NodeAddress) -> list[str]:
     def health_of(service: Service) -> Awaitable[str]:
         endpoint = node.endpoint(service)
         if service is Service.GATEWAY:
-            return check_gateway(endpoint, suite.timeout_s, suite.settings)
-        return check(suite.channel(endpoint), suite.timeout_s)
+            return _gateway_health(endpoint, suite.timeout_s, suite.settings)
+        return grpc_health(suite.channel(endpoint), suite.timeout_s)
 
     return await asyncio.gather(*map(health_of, Service))
 
@@ -159,7 +142,7 @@ async def _ask(endpoint: str, timeout_s: float, name: str) -> str:
     settings = load_ctl_settings()
     async with open_ctl_channel(endpoint, settings) as channel:
         over_grpc, over_http = await asyncio.gather(
-            check(channel, timeout_s, name), check_gateway(endpoint, timeout_s, settings)
+            grpc_health(channel, timeout_s, name), _gateway_health(endpoint, timeout_s, settings)
         )
     return over_http if over_grpc == UNREACHABLE and not name else over_grpc
 

@@ -12,6 +12,7 @@ from primacy.recovery.v1 import recovery_pb2_grpc
 from services.ctl.arguments import (
     CatchUpOption,
     ExpectEpochOption,
+    PlanOption,
     ReasonOption,
     RequestIdOption,
     SkipHooksOption,
@@ -26,10 +27,9 @@ from services.ctl.arguments import (
 from services.ctl.client import RECOVERY, Method, expected_epoch
 from services.ctl.commands.recoveries import show_started
 from services.ctl.failure import Exit
-from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import endpoint_text, line, strong
-from services.ctl.views.plan import plan_lines
+from services.ctl.views.plan import plan_lines, run_plan_line
 
 _RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
 
@@ -37,7 +37,6 @@ ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster
 ExpectTargetOption = Annotated[
     str, typer.Option(metavar="HOST:PORT", help="The new primary that --plan showed; refuse if it cannot be promoted.")
 ]
-PlanOption = Annotated[bool, typer.Option("--plan", help="Show what would be done without doing it.")]
 
 
 @command(timeout="10s")
@@ -57,16 +56,15 @@ async def switchover(
     plan: PlanOption = False,
     expect_target: ExpectTargetOption = "",
     expect_epoch: ExpectEpochOption = None,
-    wait: WaitOption = False,
+    wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
 ) -> Exit:
     """Replace a healthy primary with one of its replicas, without losing data.
 
     Everything is checked before writes are blocked. If anything fails before the promotion, all changes are rolled back
-    and the old primary accepts writes again. With --wait: exit code 0 if it succeeded, 5 if a server does not replicate
-    from the new primary, 1 if it failed or was cancelled; `write_block` is the time during which no server accepted
-    writes.
+    and the old primary accepts writes again. Exit code 0 if it succeeded, 5 if a server does not replicate from the new
+    primary, 1 if it failed or was cancelled; `write block` is the time during which no server accepted writes.
     """
     wait_s = parse_seconds(wait_timeout) if wait else None
     request = pb.StartSwitchoverRequest(
@@ -105,15 +103,16 @@ async def failover(
     plan: PlanOption = False,
     expect_target: ExpectTargetOption = "",
     expect_epoch: ExpectEpochOption = None,
-    wait: WaitOption = False,
+    wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
 ) -> Exit:
-    """Force a failover, whether or not the primary is dead; ignores downtimes and anti-flapping.
+    """Force a failover, whether or not the primary is dead.
 
-    If the primary responds, it is made read-only first, but the command does not wait until its replicas have all its
-    transactions: the possible loss is shown. For a healthy primary, use `primacy switchover`. With --wait: exit code 0
-    if it succeeded, 5 if a replica was lost or another one than --to was promoted, 1 if it failed or was cancelled.
+    Ignores downtimes and anti-flapping. If the primary responds, it is made read-only first, but the command does not
+    wait until its replicas have all its transactions: the possible loss is shown. For a healthy primary, use `primacy
+    switchover`. Exit code 0 if it succeeded, 5 if a replica was lost or another one than --to was promoted, 1 if it
+    failed or was cancelled.
     """
     wait_s = parse_seconds(wait_timeout) if wait else None
     request = pb.StartFailoverRequest(
@@ -149,9 +148,8 @@ async def _announce_target(
     if plan.refusal or not plan.chosen:
         return  # The request itself is refused with the reasons, and recorded as an attempt.
     request.expected_target = plan.chosen
-    if session.output is OutputFormat.TEXT:
-        old = f"{endpoint_text(plan.instance)} (epoch {request.expected_epoch})"
-        session.renderer.print([line(f"replacing {old} with ", strong(endpoint_text(plan.chosen)))])
+    old = f"{plan.instance} (epoch {request.expected_epoch})"
+    session.show_progress(line(f"replacing {old} with ", strong(plan.chosen)))
 
 
 async def _show(
@@ -166,8 +164,7 @@ async def _show(
     if plan.refusal or not plan.chosen:
         session.show(lambda: plan_lines(plan), plan)
         return Exit.REFUSED
-    options = f"--expect-epoch {epoch} --expect-target {plan.chosen}"
-    session.show(lambda: [*plan_lines(plan), line(f"to run this plan, replace --plan with {options}")], plan)
+    session.show(lambda: [*plan_lines(plan), run_plan_line(epoch, endpoint_text(plan.chosen))], plan)
     return Exit.OK
 
 
@@ -177,15 +174,14 @@ async def recover(
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The failed primary.")],
     skip_hooks: SkipHooksOption = False,
     expect_epoch: ExpectEpochOption = None,
-    wait: WaitOption = False,
+    wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
 ) -> Exit:
     """Start the recovery of a failed primary.
 
     The primary must have a finding for which a recovery exists (`primacy findings`); `primacy failover` does not need
-    one. Prints the id of the recovery. With --wait: exit code 0 if it succeeded, 5 if there were losses, 1 if it
-    failed.
+    one. Exit code 0 if it succeeded, 5 if there were losses, 1 if it failed.
     """
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRecoveryRequest(
@@ -204,14 +200,14 @@ async def rejoin(
     session: CommandSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The former primary or lost replica.")],
     expect_epoch: ExpectEpochOption = None,
-    wait: WaitOption = False,
+    wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "10m",
     request_id: RequestIdOption = "",
 ) -> Exit:
     """Let a former primary or a lost replica replicate from the current primary again.
 
     It is made read-only first. If it has errant transactions, it stays detached: see `primacy rebuild`. `primacy plan
-    --kind rejoin` shows the steps. With --wait: exit code 0 if it applies the primary's transactions, 1 if not.
+    --kind rejoin` shows the steps. Exit code 0 if it applies the primary's transactions, 1 if not.
     """
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRejoinRequest(
@@ -231,15 +227,15 @@ async def rebuild(
     ] = "",
     plan: PlanOption = False,
     expect_epoch: ExpectEpochOption = None,
-    wait: WaitOption = False,
+    wait: WaitOption = True,
     wait_timeout: WaitTimeoutOption = "24h",
     request_id: RequestIdOption = "",
 ) -> Exit:
     """Replace all data of a server with a copy, and make it a replica of the primary.
 
     Its errant transactions are exported first; if that fails, its data is kept. The copy comes from a healthy replica,
-    or else from the primary. After an interruption, run the command again. With --wait: shows the progress; exit code 0
-    if the server replicates, 1 if not.
+    or else from the primary. After an interruption, run the command again. Exit code 0 if the server replicates, 1 if
+    not.
     """
     limit_s = parse_seconds(wait_timeout)
     request = pb.StartRebuildRequest(
@@ -252,16 +248,7 @@ async def rebuild(
     )
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
     if plan:
-        session.show(lambda: plan_lines(answer.plan), answer.plan)
+        how_to_run = [] if answer.plan.refusal else [run_plan_line(request.expected_epoch)]
+        session.show(lambda: [*plan_lines(answer.plan), *how_to_run], answer.plan)
         return Exit.REFUSED if answer.plan.refusal else Exit.OK
-
-    def show_progress(recovery: pb.Recovery) -> None:
-        for step in recovery.steps:
-            if (
-                step.kind == pb.STEP_KIND_COPY
-                and step.state == pb.Step.STATE_RUNNING
-                and session.output is OutputFormat.TEXT
-            ):
-                session.renderer.print([line(step.outcome or f"copying from {endpoint_text(step.source)}")])
-
-    return await show_started(session, answer.recovery, limit_s if wait else None, show_progress)
+    return await show_started(session, answer.recovery, limit_s if wait else None)

@@ -82,10 +82,11 @@ async def topology(
         Form, typer.Option("--output", "-o", help="text, json (one object), or a picture: dot, mermaid, svg.")
     ] = Form.TEXT,
 ) -> Exit:
-    """Draw clusters as trees; more than ten clusters are listed with one line each, the worst first.
+    """Draw clusters as trees of their servers.
 
-    In brackets: [lag,status,version,rw|ro,binlog format,>>,GTID,semi:...]; `-` = not applicable, `?` = not known, `>>`
-    = logs replicated transactions. After the brackets: problems.
+    More than ten clusters are listed with one line each, the worst first. In brackets: [lag,status,version,rw|ro,binlog
+    format,>>,GTID,semi:...]; `-` = not applicable, `?` = not known, `>>` = logs replicated transactions. After the
+    brackets: problems.
     """
     if snapshot:
         if watch or cluster:
@@ -199,7 +200,8 @@ def discovered_lines(answers: list[NodeResult[discovery_pb2.DiscoverResponse]], 
     """
     discovered = max((list(answer.value.found) for answer in answers if answer.value), key=len)
     knowing = [str(answer.node) for answer in answers if answer.value]
-    head = line(good(f"{len(discovered)} instances"), " known to ", strong(", ".join(knowing)))
+    count = "1 instance is" if len(discovered) == 1 else f"{len(discovered)} instances are"
+    head = line(good(count), " now monitored by ", strong(", ".join(knowing)), ":")
     failed = [line(bad(str(answer.node)), f": {answer.error}") for answer in answers if answer.error]
     names = {endpoint_text(answer.value.instance.endpoint) for answer in answers if answer.value} - {"-"}
     other = [line(endpoint_text(asked), " is known as ", strong(name)) for name in names - {endpoint_text(asked)}]
@@ -230,7 +232,7 @@ async def forget(
     if len(errors) == len(answers):
         raise next(iter(errors.values()))
     failed = {node: str(error) for node, error in errors.items() if error.exit_code is not Exit.NOT_FOUND}
-    message = line(good("forgotten"), ": ", strong(instance))
+    message = line(strong(instance), " is still monitored by some nodes:" if failed else " is no longer monitored.")
     lines = [message, *indent([line(bad(node), f": {error}") for node, error in failed.items()])]
     session.show(lambda: lines, {"forgotten": instance, "errors": failed})
     return Exit.WRONG if failed else Exit.OK

@@ -76,6 +76,12 @@ def plan_lines(plan: recovery_pb2.Plan, held_back: str = "") -> list[Line]:
     ]
 
 
+def run_plan_line(epoch: int, target: str = "") -> Line:
+    """Return the options that run a plan only in the cluster as it was shown; `target` is its new primary, if any."""
+    expect_target = f" --expect-target {target}" if target else ""
+    return line(f"to run this plan, replace --plan with --expect-epoch {epoch}{expect_target}")
+
+
 def _scenario(plan: recovery_pb2.Plan) -> Line:
     instance = strong(endpoint_text(plan.instance))
     if plan.kind in DEATHS:
@@ -142,7 +148,7 @@ def steps_lines(recovery: recovery_pb2.Recovery) -> list[Line]:
     """Return the started steps: when (since the start of the recovery), what, result, and what remains by hand."""
     steps = recovery.steps
     heads = columns([(_offset(step, recovery), *_step(step)) for step in steps])
-    return [content for step, head in zip(steps, heads, strict=True) for content in (head, *_remaining(step))]
+    return [content for step, head in zip(steps, heads, strict=True) for content in (head, *remaining_lines(step))]
 
 
 def _offset(step: recovery_pb2.Step, recovery: recovery_pb2.Recovery) -> Cell:
@@ -164,7 +170,31 @@ def _step(step: recovery_pb2.Step) -> Sequence[Cell]:
     )
 
 
-def _remaining(step: recovery_pb2.Step) -> list[Line]:
+_LONG_STEPS: Final = frozenset(
+    (
+        recovery_pb2.STEP_KIND_CATCH_UP,
+        recovery_pb2.STEP_KIND_DRAIN,
+        recovery_pb2.STEP_KIND_EXPORT,
+        recovery_pb2.STEP_KIND_COPY,
+        recovery_pb2.STEP_KIND_HOOK,
+        recovery_pb2.STEP_KIND_CHANGE,
+    )
+)
+"""Kinds that may wait for long; the others take milliseconds, so only their end is shown."""
+
+
+def progress_line(step: recovery_pb2.Step) -> Line:
+    """Return a step as a line of progress; empty if it is not worth one in this state."""
+    is_brief = step.state == step.STATE_RUNNING and step.kind not in _LONG_STEPS and not step.outcome
+    if is_brief or step.state in (step.STATE_UNSPECIFIED, step.STATE_PLANNED):
+        return ()
+    state = Span(f"{enum_word(recovery_pb2.Step.State, step.state):<7}", _STATES.get(step.state, Mood.PLAIN))
+    details = bad(step.error) if step.error else step.outcome or step.purpose
+    return line(f"  {step_word(step):<9} ", state, " ", f"{_where(step)}  " if _where(step) else "", details)
+
+
+def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
+    """Return the statements that an operator must still execute after a failed step."""
     return indent([line(warn(f"remains: {statement};")) for statement in step.remaining_statements], by=5)
 
 
@@ -278,8 +308,8 @@ _CHANGE_STATES: Final[Mapping[int, tuple[str, Mood]]] = {
 }
 
 
-def change_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
-    """Return a change: the request, the steps by server, and their results."""
+def change_lines(change: recovery_pb2.TopologyChange, result: str = "") -> list[Line]:
+    """Return a change: the request, the steps by server, their results, and the sentence `result` if it succeeded."""
     return [
         line(strong(asked(change)), ": ", _state(change)),
         *([line(bad(change.error))] if change.error else []),
@@ -289,6 +319,7 @@ def change_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
         ),
         *[line(warn("note "), note) for note in change.notes],
         *([line(dim(f"change {change.change_id}"))] if change.change_id else []),
+        *([line(good(result))] if result and change.state == change.STATE_SUCCEEDED else []),
     ]
 
 

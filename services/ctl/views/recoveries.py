@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -31,6 +31,7 @@ from services.ctl.views.plan import (
     lost_replicas_lines,
     phases_line,
     recovery_state,
+    remaining_lines,
     section,
     steps_lines,
 )
@@ -90,6 +91,62 @@ def recovery_lines(recovery: pb.Recovery, trace_url: str = "") -> list[Line]:
         _trace(recovery, trace_url),
         *_acknowledged(recovery),
     ]
+
+
+def result_lines(recovery: pb.Recovery) -> list[Line]:
+    """Return the result of a recovery whose steps were shown: a sentence, then what an operator must know."""
+    unfinished = [step for step in recovery.steps if step.state in (step.STATE_FAILED, step.STATE_UNKNOWN)]
+    remaining = [
+        content
+        for step in unfinished
+        if step.remaining_statements
+        for content in (line(endpoint_text(step.instance)), *remaining_lines(step))
+    ]
+    return [
+        _result_sentence(recovery),
+        *([line(strong("error"), " ", bad(recovery.error))] if recovery.error else []),
+        *section("after failed steps", remaining),
+        *_unfenced(recovery),
+        *([loss_line(recovery.loss)] if recovery.epoch and recovery.HasField("loss") else []),
+        *lost_replicas_lines(recovery.lost_replicas),
+        *_write_block_line(recovery),
+        line(dim(f"`primacy recoveries {recovery.recovery_id}` shows the whole record")),
+    ]
+
+
+_PROMOTED: Final = "{successor} is now the primary, in place of {failed}"
+_BELOW: Final = "the replicas of {failed} now replicate from {successor}"
+_RESULTS: Final[Mapping[int, tuple[str, str]]] = {
+    pb.RECOVERY_KIND_DEAD_PRIMARY: ("failover", _PROMOTED),
+    pb.RECOVERY_KIND_DEAD_CO_PRIMARY: ("failover", _PROMOTED),
+    pb.RECOVERY_KIND_FORCED_FAILOVER: ("failover", _PROMOTED),
+    pb.RECOVERY_KIND_FORCED_TAKEOVER: ("failover", _PROMOTED),
+    pb.RECOVERY_KIND_SWITCHOVER: ("switchover", _PROMOTED),
+    pb.RECOVERY_KIND_REJOIN: ("rejoin", "{failed} now replicates from {successor}"),
+    pb.RECOVERY_KIND_REBUILD: ("rebuild", "{failed} has a new copy of the data, and replicates from {successor}"),
+    pb.RECOVERY_KIND_DEAD_INTERMEDIATE: ("recovery", _BELOW),
+    pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: ("recovery", _BELOW),
+}
+"""Kind -> its name in a sentence, and the state after its success."""
+
+
+def _result_sentence(recovery: pb.Recovery) -> Line:
+    name, template = _RESULTS.get(recovery.kind, ("recovery", ""))
+    failed = endpoint_text(recovery.instance)
+    result = template.format(failed=failed, successor=endpoint_text(recovery.successor)) or _what(recovery)
+    match recovery.state:
+        case pb.Recovery.STATE_SUCCEEDED:
+            return line(good(f"The {name} succeeded"), f": {result}.")
+        case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
+            return line(warn(f"The {name} succeeded, but not on all servers"), f": {result}.")
+        case pb.Recovery.STATE_OTHER_PROMOTED:
+            return line(warn(f"The {name} promoted another replica than the requested one"), f": {result}.")
+        case pb.Recovery.STATE_CANCELLED:
+            return line(warn(f"The {name} of {failed} was cancelled."))
+        case pb.Recovery.STATE_FAILED:
+            return line(bad(f"The {name} of {failed} failed."))
+        case _:
+            return line(warn(f"The {name} of {failed} has not ended."))
 
 
 def _trace(recovery: pb.Recovery, trace_url: str) -> Line:

@@ -38,6 +38,49 @@ def item_lines(kind: str, items: Sequence[Any]) -> list[Line]:
     return columns(rows) or [line(nothing)]
 
 
+def written_line(item: Any, *, removed: bool = False) -> Line:
+    """Return the sentence that confirms that an item was stored, or removed."""
+    stored, absent = _sentences(item)
+    return line(f"{absent if removed else stored}.")
+
+
+def _sentences(item: Any) -> tuple[str, str]:
+    """Return the sentences for an item that was stored, and for one that was removed."""
+    match item:
+        case registry_pb2.Downtime():
+            subject = f"The downtime of {scope_text(item)}"
+            return f"{subject} lasts until {time_text(item.end_time)}", f"{subject} has ended"
+        case registry_pb2.Maintenance():
+            subject = f"Maintenance {item.maintenance_id} of {scope_text(item)}"
+            return f"{subject} lasts until {time_text(item.end_time)}", f"{subject} has ended"
+        case registry_pb2.InstancePromotionRule():
+            subject = f"The promotion rule of {endpoint_text(item.instance)}"
+            rule = enum_word(topology_pb2.PromotionRule, item.rule)
+            return f"{subject} is now {rule}{_until(item)}", f"{subject} was deleted"
+        case registry_pb2.Tag():
+            server, tag = endpoint_text(item.instance), f"{item.name}={item.value}" if item.value else item.name
+            return f"{server} now has the tag {tag}", f"{server} no longer has the tag {tag}"
+        case registry_pb2.ServerKey():
+            subject = f"The key of {endpoint_text(item.instance)}"
+            return f"{subject} is pinned", f"{subject} is no longer pinned; the next login pins its current key"
+        case registry_pb2.Pool():
+            members = ", ".join(map(endpoint_text, item.instances)) or "no instance"
+            return f"The pool {item.name} now contains {members}{_until(item)}", f"The pool {item.name} was deleted"
+        case registry_pb2.ClusterName():
+            subject, domain = f"Cluster {item.cluster_id}", f", with the domain {item.domain}" if item.domain else ""
+            return f"{subject} is now named {item.alias}{domain}", f"{subject} is no longer named {item.alias}"
+        case registry_pb2.Setting():
+            subject = f"The setting {item.name}"
+            return f"{subject} is now {item.value}", f"{subject} has its default again"
+        case _:
+            subject = f"The policy of {'the fleet' if item.fleet else scope_text(item)}"
+            return f"{subject} now sets {_policy_fields(item)}{_until(item)}", f"{subject} was deleted"
+
+
+def _until(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | registry_pb2.Policy) -> str:
+    return f", until {time_text(item.expire_time)}" if item.HasField("expire_time") else ""
+
+
 def _downtime(item: registry_pb2.Downtime) -> Cells:
     return strong(scope_text(item)), f"from {time_text(item.begin_time)}", f"until {time_text(item.end_time)}"
 
@@ -73,10 +116,12 @@ def _setting(item: registry_pb2.Setting) -> Cells:
 
 
 def _policy(item: registry_pb2.Policy) -> Cells:
-    fields = (
-        f"{option_name(name)} {value_text(value)}" for name, value in values_of(item).items() if value is not None
-    )
-    return strong(scope_text(item)), ", ".join(fields), _expiry(item)
+    return strong(scope_text(item)), _policy_fields(item), _expiry(item)
+
+
+def _policy_fields(item: registry_pb2.Policy) -> str:
+    values = values_of(item).items()
+    return ", ".join(f"{option_name(name)} {value_text(value)}" for name, value in values if value is not None)
 
 
 _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {

@@ -373,7 +373,7 @@ def resolved_lines(response: discovery_pb2.ResolveResponse) -> list[Line]:
 def cleared_lines(counts: Mapping[str, object]) -> list[Line]:
     """Return the number of cleared names for each node, or its error."""
     return [
-        line(strong(node), f": {value} forgotten" if isinstance(value, int) else bad(f": {value}"))
+        line(strong(node), f" has cleared {value} cached name(s)." if isinstance(value, int) else bad(f": {value}"))
         for node, value in sorted(counts.items())
     ]
 

@@ -44,7 +44,8 @@ class FakeNode:
     """What a node responds.
 
     Attributes:
-        answers: By name of the RPC: a message, an error to raise, or for a stream a list of messages.
+        answers: By name of the RPC: a message, an error to raise, for a stream a list of messages, or for a change a
+            future.
         asked: Every request except `GetStatus`, with the name of its RPC, in order.
         down: Services that do not run.
     """
@@ -161,6 +162,9 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
         async def StartRejoin(self, request: Any, _: Any) -> recovery_pb2.StartRejoinResponse:
             return node.answer("StartRejoin", request)  # type: ignore[no-any-return]
 
+        async def StartRebuild(self, request: Any, _: Any) -> recovery_pb2.StartRebuildResponse:
+            return node.answer("StartRebuild", request)  # type: ignore[no-any-return]
+
         async def StartFailover(self, request: Any, _: Any) -> recovery_pb2.StartFailoverResponse:
             return node.answer("StartFailover", request)  # type: ignore[no-any-return]
 
@@ -203,7 +207,8 @@ def _changes(node: FakeNode) -> Any:
 
     def method(name: str) -> Any:
         async def call(request: Any, _: Any) -> Any:
-            return node.answer(name, request)
+            answer = node.answer(name, request)
+            return await answer if isinstance(answer, asyncio.Future) else answer
 
         return call
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from typing import Any
 
 import pytest
@@ -14,7 +15,9 @@ from primacy.topology.v1 import topology_pb2 as shared
 
 from services.ctl.__main__ import run
 from services.ctl.nodes import NodeAddress
+from services.shared.runtime.errors import NoLeader
 from tests.integration.ctl.ctl_world import FakeNode, running
+from tests.support.eventually import eventually
 from tests.support.suite import free_base_port
 
 A, B = "a:3306", "b:3306"
@@ -38,24 +41,25 @@ def change(state: int = 0, **fields: Any) -> recovery_pb2.TopologyChange:
 
 COMMANDS: list[tuple[list[str], str, dict[str, Any]]] = [
     (["relocate", "a", "--below", "b"], "Relocate", {"source": B, "timeout": "10s"}),
-    (["relocate-replicas", "a", "--below", "b", "--only", "x"], "RelocateReplicas", {"source": B, "pattern": "x"}),
-    (["repoint", "a"], "Repoint", {"source": ""}),
-    (["move-up", "a", "--channel", "x"], "MoveUp", {"channel": "x"}),
-    (["move-below", "a", "--sibling", "b"], "MoveBelow", {"source": B}),
-    (["take-siblings", "a"], "TakeSiblings", {"pattern": ""}),
-    (["make-co-primary", "a"], "MakeCoPrimary", {}),
-    (["detach", "a"], "Detach", {}),
-    (["detach", "a", "--expect-epoch", "0"], "Detach", {"expected_epoch": 0}),
-    (["reattach", "a"], "Reattach", {}),
-    (["replication", "start", "a", "--wait", "3s"], "StartReplication", {"timeout": "3s"}),
+    (["relocate", "a", "--replicas", "--below", "b", "--only", "x"], "RelocateReplicas", {"source": B, "pattern": "x"}),
+    (["replication", "repoint", "a"], "Repoint", {"source": ""}),
+    (["relocate", "a", "--up", "--channel", "x"], "MoveUp", {"channel": "x"}),
+    (["relocate", "a", "--take-source"], "TakeSource", {"timeout": "10s"}),
+    (["relocate", "a", "--regroup"], "RegroupReplicas", {}),
+    (["relocate", "a", "--take-siblings"], "TakeSiblings", {"pattern": ""}),
+    (["relocate", "a", "--co-primary"], "MakeCoPrimary", {}),
+    (["replication", "detach", "a"], "Detach", {}),
+    (["replication", "detach", "a", "--expect-epoch", "0"], "Detach", {"expected_epoch": 0}),
+    (["replication", "reattach", "a"], "Reattach", {}),
+    (["replication", "start", "a", "--step-timeout", "3s"], "StartReplication", {"timeout": "3s"}),
     (["replication", "stop", "a", "--drain"], "StopReplication", {"nicely": True}),
     (["replication", "restart", "a"], "RestartReplication", {}),
     (["replication", "skip", "a"], "SkipTransaction", {}),
     (["replication", "reset", "a"], "ResetReplica", {}),
     (["replication", "delay", "a", "7s"], "ChangeDelay", {"delay": "7s"}),
     (["replication", "delay", "a", "0s"], "ChangeDelay", {"delay": "0s"}),
-    (["replication", "gtid-on", "a"], "EnableGtid", {}),
-    (["replication", "gtid-off", "a"], "DisableGtid", {}),
+    (["replication", "gtid", "a", "on"], "EnableGtid", {}),
+    (["replication", "gtid", "a", "off"], "DisableGtid", {}),
     (["read-only", "a", "on"], "SetReadOnly", {"read_only": True}),
     (["read-only", "a", "off"], "SetReadOnly", {"read_only": False}),
     (["semi-sync", "a", "--replica", "on"], "SetSemiSync", {"replica_side": True, "source_side": None}),
@@ -89,8 +93,38 @@ async def test_every_command_asks_for_what_it_says(capsys: pytest.CaptureFixture
             assert (request.reason, request.request_id) == ("a test", REQUEST)
             assert "@" in request.owner
             assert {name: field(request, name) for name in fields} == fields
-    assert {method for _, method, _ in COMMANDS} == set(methods)
+    assert {method for _, method, _ in COMMANDS} == set(methods) - {"MoveBelow"}, "`Relocate` selects that method"
     assert "relocate a:3306 below b:3306: planned" in capsys.readouterr().out
+
+
+async def test_every_change_names_the_epoch_and_ends_with_a_sentence(capsys: pytest.CaptureFixture[str]) -> None:
+    succeeded = change(recovery_pb2.TopologyChange.STATE_SUCCEEDED)
+    answers = {method: getattr(topology_pb2, f"{method}Response")(change=succeeded) for _, method, _ in COMMANDS}
+    node = FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), {**answers, "GetRecovery": NoLeader()})
+    async with running(node):
+        for arguments, method, fields in COMMANDS:
+            assert await asyncio.to_thread(run, [*arguments, "--nodes", str(node.node)]) == 0
+            request = [request for name, request in node.asked if name == method][-1]
+            assert field(request, "expected_epoch") == fields.get("expected_epoch", 3), arguments
+            assert re.fullmatch(r"[^{}]*a:3306[^{}]*\.", capsys.readouterr().out.splitlines()[-1]), arguments
+
+
+async def test_slow_change_shows_its_running_step(capsys: pytest.CaptureFixture[str]) -> None:
+    step = recovery_pb2.Step(kind=recovery_pb2.STEP_KIND_CHANGE, instance=A, state=STEP.STATE_RUNNING, purpose="drain")
+    answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    record = recovery_pb2.GetRecoveryResponse(recovery=recovery_pb2.Recovery(steps=[step]))
+    node = FakeNode(NodeAddress("127.0.0.1", free_base_port(1)), {"StopReplication": answer, "GetRecovery": record})
+    async with running(node):
+        arguments = ["replication", "stop", "a", "--request-id", REQUEST, "--nodes", str(node.node)]
+        command = asyncio.create_task(asyncio.to_thread(run, arguments))
+        try:
+            await eventually(lambda: [name for name, _ in node.asked].count("GetRecovery") > 1, within=30)
+        finally:
+            answer.set_result(topology_pb2.StopReplicationResponse(change=change(S.STATE_SUCCEEDED)))
+        assert await command == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert (lines[0], lines[-1]) == ("  change    running a:3306  drain", "Replication on a:3306 is stopped.")
+    assert node.asked[-1][1].recovery_id == REQUEST
 
 
 UNDONE = recovery_pb2.Step(
@@ -121,7 +155,8 @@ async def test_end_of_a_change_is_its_exit_code(
     answer: recovery_pb2.TopologyChange, code: int, said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = FakeNode(
-        NodeAddress("127.0.0.1", free_base_port(1)), {"Relocate": topology_pb2.RelocateResponse(change=answer)}
+        NodeAddress("127.0.0.1", free_base_port(1)),
+        {"Relocate": topology_pb2.RelocateResponse(change=answer), "GetRecovery": NoLeader()},
     )
     async with running(node):
         arguments = ["relocate", "a", "--below", "b", "--nodes", str(node.node)]
@@ -153,8 +188,9 @@ async def test_plan_shows_statements_what_undoes_them_and_who_is_left_out(capsys
             "not changed",
             "  b:3306: by file and offset",
             "note it stands still",
+            "to run this plan, replace --plan with --expect-epoch 3",
         ]
-        assert await asyncio.to_thread(run, ["move-up", "a", *common]) == 1
+        assert await asyncio.to_thread(run, ["relocate", "a", "--up", *common]) == 1
         assert "refused: it has purged x:1" in capsys.readouterr().out
         assert await asyncio.to_thread(run, ["read-only", "a", "maybe", *common]) == 2
 

@@ -251,7 +251,7 @@ async def test_recover_follows_not_leader_to_the_leader() -> None:
     async with one_node(StartRecovery=started) as leader:
         refusal = NotLeader("node1", leader.node.endpoint(Service.RECOVERY))
         async with one_node(StartRecovery=refusal) as follower:
-            done = await ask(follower, "recover", "p:3306", "--request-id", RECOVERY_ID)
+            done = await ask(follower, "recover", "p:3306", "--request-id", RECOVERY_ID, "--no-wait")
 
     assert done.code == 0
     assert RECOVERY_ID in done.out
@@ -286,10 +286,51 @@ async def test_recover_waits_for_the_end_and_tells_it(state: recovery_pb2.Recove
     async with one_node(
         StartRecovery=recovery_pb2.StartRecoveryResponse(recovery=running_), WatchRecovery=messages
     ) as node:
-        done = await ask(node, "recover", "p:3306", "--wait", "--output", "json")
+        done = await ask(node, "recover", "p:3306", "--output", "json")
 
     assert done.code == code
     assert json.loads(done.out)["state"] == recovery_pb2.Recovery.State.Name(state)
+
+
+async def test_recovery_shows_each_step_once_and_ends_with_a_sentence() -> None:
+    step, messages = recovery_pb2.Step, []
+    fence = step(number=1, kind=recovery_pb2.STEP_KIND_FENCE, instance=P, state=step.STATE_DONE, outcome="it is down")
+    drain = step(number=2, kind=recovery_pb2.STEP_KIND_DRAIN, instance=R, state=step.STATE_RUNNING, outcome="7 left")
+    drained = step(number=2, kind=drain.kind, instance=R, state=step.STATE_DONE, outcome="applied")
+    state = recovery_pb2.Recovery.STATE_RUNNING
+    for steps in ([fence], [fence, drain], [fence, drain], [fence, drained]):
+        state = recovery_pb2.Recovery.STATE_SUCCEEDED if drained in steps else state
+        record = recovery_pb2.Recovery(
+            recovery_id=RECOVERY_ID,
+            kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
+            state=state,
+            instance=P,
+            successor=R,
+            steps=steps,
+        )
+        messages.append(recovery_pb2.WatchRecoveryResponse(recovery=record))
+    started = recovery_pb2.StartRecoveryResponse(recovery=messages[0].recovery)
+    async with one_node(StartRecovery=started, WatchRecovery=messages) as node:
+        done = await ask(node, "recover", "p:3306")
+
+    assert done.out.splitlines()[1:5] == [
+        "  fence     done    p:3306  it is down",
+        "  drain     running r:3306  7 left",
+        "  drain     done    r:3306  applied",
+        "The failover succeeded: r:3306 is now the primary, in place of p:3306.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("command", "method"), [("recover", "StartRecovery"), ("rejoin", "StartRejoin"), ("rebuild", "StartRebuild")]
+)
+async def test_recovery_is_requested_for_the_epoch_at_the_start_or_the_given_one(command: str, method: str) -> None:
+    started = getattr(recovery_pb2, f"{method}Response")(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
+    async with one_node(**{method: started}) as node:
+        await ask(node, command, "p:3306", "--no-wait")
+        await ask(node, command, "p:3306", "--no-wait", "--expect-epoch", "2")
+
+    assert [request.expected_epoch for _, request in node.asked] == [3, 2]
 
 
 async def test_switchover_and_failover_ask_for_what_was_said_and_tell_the_plan() -> None:
@@ -323,7 +364,7 @@ async def test_cancel_waits_for_everything_to_be_put_back(
     messages = [recovery_pb2.WatchRecoveryResponse(revision=2, recovery=recovery(state))]
     answer = recovery_pb2.CancelRecoveryResponse(recovery=running_)
     async with one_node(CancelRecovery=answer, WatchRecovery=messages) as node:
-        done = await ask(node, "cancel", RECOVERY_ID, "--reason", "not now", "--wait")
+        done = await ask(node, "cancel", RECOVERY_ID, "--reason", "not now")
 
     assert done.code == code
     assert node.asked[0][1].reason == "not now"
@@ -436,7 +477,7 @@ async def test_promotion_is_requested_for_the_epoch_and_the_target_that_were_sho
     answer = getattr(recovery_pb2, f"Start{name}Response")(plan={"instance": P, "chosen": R}, recovery=failed)
     ending = [recovery_pb2.WatchRecoveryResponse(recovery=failed)]
     async with one_node(**{f"Start{name}": answer}, WatchRecovery=ending) as node:
-        done = await ask(node, name.lower(), "shop", "--wait")
+        done = await ask(node, name.lower(), "shop")
 
     dry_run, request = (request for method, request in node.asked if method == f"Start{name}")
     assert (done.code, done.out.splitlines()[0]) == (1, "replacing p:3306 (epoch 3) with r:3306")
@@ -448,7 +489,7 @@ async def test_failed_rejoin_exits_with_1() -> None:
     started = recovery_pb2.StartRejoinResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
     ending = [recovery_pb2.WatchRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_FAILED))]
     async with one_node(StartRejoin=started, WatchRecovery=ending) as node:
-        assert (await ask(node, "rejoin", "p:3306", "--wait")).code == 1
+        assert (await ask(node, "rejoin", "p:3306")).code == 1
 
 
 async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hear() -> None:
@@ -460,7 +501,7 @@ async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hea
 
     assert done.code == 5
     assert "alias:3306 is known as p:3306" in done.out
-    assert f"2 instances known to {node.node}" in done.out
+    assert f"2 instances are now monitored by {node.node}" in done.out
     assert f"{gone}: discovery at {gone}: does not respond" in done.out
 
 
@@ -470,7 +511,7 @@ async def test_forget_tells_every_member_and_is_refused_where_nobody_knows_the_s
         node.answers["Forget"] = InstanceUnknown("p:3306")
         refused = await ask(node, "forget", "p:3306")
 
-    assert (done.code, done.out) == (0, "forgotten: p:3306\n")
+    assert (done.code, done.out) == (0, "p:3306 is no longer monitored.\n")
     assert (refused.code, refused.out) == (3, "")
     assert "unknown instance p:3306" in refused.err
 
@@ -513,6 +554,7 @@ async def test_explain_shows_only_blockers_of_what_it_explains() -> None:
     ("service", "options", "code", "words"),
     [
         pytest.param(Service.ANALYSIS, (), 0, "serving", id="serving"),
+        pytest.param(Service.GATEWAY, (), 0, "serving", id="gateway"),
         pytest.param(Service.DISCOVERY, (), 4, "unreachable", id="not there"),
         pytest.param(Service.ANALYSIS, ("--name", "primacy.leader"), 3, "does not know this name", id="unknown name"),
         pytest.param(Service.ANALYSIS, ("--output", "json"), 0, '"serving": true', id="json"),
@@ -570,7 +612,7 @@ async def test_interrupt_ends_a_watch_with_130_and_without_noise() -> None:
 async def test_interrupted_wait_says_that_the_recovery_goes_on() -> None:
     begun = recovery_pb2.StartRecoveryResponse(recovery=recovery(recovery_pb2.Recovery.STATE_RUNNING))
     async with one_node(StartRecovery=begun, WatchRecovery=[SILENCE]) as node:
-        done = await interrupted(node, "recover", "p:3306", "--wait", when=lambda: len(node.asked) == 2)
+        done = await interrupted(node, "recover", "p:3306", when=lambda: len(node.asked) == 2)
 
     assert done.code == 130
     assert f"recovery {RECOVERY_ID} is still running" in done.err

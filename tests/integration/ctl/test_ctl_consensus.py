@@ -25,7 +25,7 @@ async def test_operator_adds_a_member_moves_leadership_and_removes_another(tmp_p
         new.start()
 
         where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
-        tried = await consensus(group, "add", "node4", "--id", "4", *where, "--dry-run")
+        tried = await consensus(group, "add", "node4", "--id", "4", *where, "--plan")
         assert (tried.code, tried.err) == (0, "")
         assert tried.out.startswith("dry run, nothing was changed; result would be: node4 was added as member 4\n")
         added = await consensus(group, "add", "node4", "--id", "4", *where)
@@ -65,6 +65,17 @@ async def test_settings_are_shown_checked_and_changed(tmp_path: Path) -> None:
         changed = await consensus(group, "settings", "--heartbeat", "50ms", "--output", "json")
         assert json.loads(changed.out)["settings"]["heartbeat"] == "0.050s"
         assert (await consensus(group, "raise-version")).out == "the group uses version 1\n"
+
+
+async def test_replace_waits_until_the_old_member_is_removed(tmp_path: Path) -> None:
+    async with consensus_group(tmp_path) as group, contextlib.AsyncExitStack() as stack:
+        await group.start()
+        new = await group.joiner(stack, 4)
+        new.start()
+
+        where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
+        replaced = await consensus(group, "replace", "node2", "node4", "--id", "4", *where)
+        assert (replaced.code, replaced.out.splitlines()[-1:]) == (0, ["node4 has replaced node2."]), replaced
 
 
 async def test_member_whose_store_is_well_does_not_rejoin(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator
 from typing import Any, Protocol
 
@@ -131,19 +132,22 @@ async def as_json(ask: Ask, line: str) -> Any:
 async def test_what_is_told_is_listed_until_it_is_taken_back(
     ask: Ask, begin: str, listed: str, end: str, text: str
 ) -> None:
+    assert re.fullmatch(r".+ (lasts until|now) .+\.\n", await ask(begin))
+    await ask(end)
     told = await as_json(ask, begin + " --owner ops")
     assert told["written"]["owner"] == "ops"
     found = await as_json(ask, listed)
     ((plural, items),) = found.items()
     assert items == [told]
     assert (await ask(listed)).startswith(text)
-    assert (await ask(end)).partition(": ")[2].startswith(text)
+    sentence = await ask(end)
+    assert re.fullmatch(r".+ (has ended|was deleted|no longer .+|has its default again)\.\n", sentence)
     assert (await as_json(ask, listed))[plural] == []
     await ask(end, code=3)
 
 
 async def test_cluster_is_named_by_its_alias(ask: Ask) -> None:
-    await ask(f"name set {CLUSTER} orders")
+    assert await ask(f"name set {CLUSTER} orders") == f"Cluster {CLUSTER} is now named orders.\n"
     told = await as_json(ask, "downtime begin orders --reason moving")
     assert told["cluster_id"] == CLUSTER
     await ask("downtime end orders")

@@ -47,7 +47,7 @@ async def start(suite: Suite, line: str) -> None:
     """Start a recovery as soon as no other one is open."""
 
     async def is_started() -> bool:
-        result = await run(suite, line)
+        result = await run(suite, f"{line} --no-wait")
         assert result.code == 0, result.err
         return True
 

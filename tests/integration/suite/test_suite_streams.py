@@ -225,7 +225,7 @@ async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab
             )
             await anext(stream)
             await suite.isolate(first)
-            done = await primacy("switchover", fleet.primary.endpoint, "--wait", "--nodes", str(leader.node))
+            done = await primacy("switchover", fleet.primary.endpoint, "--nodes", str(leader.node))
             assert done.code == 0, done
             async with asyncio.timeout(30):
                 while not any(primary.epoch > 1 for primary in (await anext(stream)).changed):

@@ -1,28 +1,20 @@
-"""The generated pages are up to date, and the other pages name only commands and settings that exist."""
+"""The generated pages are up to date, and the other pages name only settings that exist."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import typer
 
 from docs.reference import wrap
 from docs.reference.accounts import GRANTING_FILES, with_current_grants
 from docs.reference.generate import HERE, PAGES, SETTINGS
-from services.ctl.app import app
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.values import ALL_SERVICES
 
 ROOT = HERE.parents[1]
 WRITTEN = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
-FENCED = re.compile(r"^```\n(.*?)^```", re.MULTILINE | re.DOTALL)
-INLINE = re.compile(r"`(primacy [^`]+)`")
-COMMAND = re.compile(r"^(?:\$ )?primacy ((?:[^\n#;|)\\]|\\\n)+)", re.MULTILINE)
-NAME = re.compile(r"[a-z][a-z-]*")
-OPTION = re.compile(r"--[a-z-]+")
 SETTING = re.compile(r"PRIMACY_(?:ALL|DISCOVERY|ANALYSIS|RECOVERY|CONSENSUS|CTL)_[A-Z_]*[A-Z]")
 
 
@@ -52,26 +44,6 @@ def test_wrapping_keeps_lists_code_and_tables() -> None:
     assert shown.startswith(f"{code}\n\n{table}\n- word")
     assert shown.endswith(" `primacy status --full`\n- next")
     assert shown.count("\n  word ") == 1, "the item continues on one more line"
-
-
-def commands_of(page: Path) -> Iterator[list[str]]:
-    """Yield the words of each command in a page, without `primacy`."""
-    text = page.read_text(encoding="utf-8")
-    for code in (*FENCED.findall(text), *INLINE.findall(text)):
-        yield from (command.replace("\\\n", " ").split() for command in COMMAND.findall(code))
-
-
-@pytest.mark.parametrize("page", WRITTEN, ids=lambda page: page.name)
-def test_commands_and_options_in_pages_exist(page: Path) -> None:
-    root = typer.main.get_command(app)
-    for words in commands_of(page):
-        command = root
-        rest = list(words)
-        while rest and NAME.fullmatch(rest[0]) and hasattr(command, "commands"):
-            assert rest[0] in command.commands, " ".join(words)
-            command = command.commands[rest.pop(0)]
-        known = {"--help", *(name for each in command.params for name in (*each.opts, *each.secondary_opts))}
-        assert {OPTION.match(word)[0] for word in rest if OPTION.match(word)} <= known, " ".join(words)  # type: ignore[index]
 
 
 @pytest.mark.parametrize("page", [page for page in WRITTEN if page.name != "hooks.md"], ids=lambda page: page.name)

@@ -56,7 +56,7 @@ def test_tables_may_differ_only_by_rows_in_transit() -> None:
     ("remedy", "commands"),
     [
         ("primacy read-only 1.1:2 on; then primacy rejoin 1.1:2", ["read-only 1.1:2 on", "rejoin 1.1:2"]),
-        ("primacy reattach 1.1:2, or primacy rejoin 1.1:2", ["reattach 1.1:2"]),
+        ("primacy replication reattach 1.1:2, or primacy rejoin 1.1:2", ["replication reattach 1.1:2"]),
         ("primacy recover 1.1:2; `primacy blockers` shows why", ["recover 1.1:2"]),
         ("remove the cause, then primacy replication start 1.1:2", []),
         ("primacy plan 1.1:2 shows what a failover would do", []),

@@ -315,7 +315,9 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
             description = f"it cannot connect to {channel.source}{error}"
-            remedy = f"check the network to {channel.source} and the account; or `primacy repoint {replica.key}`"
+            remedy = (
+                f"check the network to {channel.source} and the account; or `primacy replication repoint {replica.key}`"
+            )
         yield Seen(replica.key, description, remedy)
 
 
@@ -430,7 +432,7 @@ def detached(view: ClusterView) -> Iterator[Seen]:
             continue
         if instance.channels:
             source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)
-            remedy = f"`primacy reattach {instance.key}`, or `primacy rejoin {instance.key}`"
+            remedy = f"`primacy replication reattach {instance.key}`, or `primacy rejoin {instance.key}`"
             yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
         else:
             forget = f"if it was removed on purpose: `primacy forget {instance.key}`"

@@ -27,27 +27,18 @@ from services.ctl.commands.registry.requests import (
 )
 from services.ctl.session import CommandSession, command
 
-downtime = typer.Typer(
-    name="downtime", help="Periods without automatic recovery of a server or cluster.", no_args_is_help=True
-)
-maintenance = typer.Typer(
-    name="maintenance", help="Reserve a server or a cluster for exclusive work.", no_args_is_help=True
-)
-rule = typer.Typer(
-    name="rule", help="Which instances to prefer as the new primary, and which never to promote.", no_args_is_help=True
-)
-tag = typer.Typer(name="tag", help="Tags of instances; they do not affect recoveries.", no_args_is_help=True)
-pool = typer.Typer(name="pool", help="Pools: named sets of instances.", no_args_is_help=True)
-name = typer.Typer(name="name", help="Names of clusters: alias and domain.", no_args_is_help=True)
+downtime = typer.Typer(help="Suspend the automatic recovery of a server or a cluster.", no_args_is_help=True)
+maintenance = typer.Typer(help="Reserve a server or a cluster for exclusive work.", no_args_is_help=True)
+rule = typer.Typer(help="Prefer a replica as the new primary, or exclude it.", no_args_is_help=True)
+tag = typer.Typer(help="Tag servers. Tags do not affect recoveries.", no_args_is_help=True)
+pool = typer.Typer(help="Keep named sets of servers.", no_args_is_help=True)
+name = typer.Typer(help="Give a cluster an alias and a domain.", no_args_is_help=True)
 server_key = typer.Typer(
-    name="server-key",
-    help="Pinned keys: a server with another key does not get the password of recovery.",
+    help="List or delete the pinned keys of servers. A server with another key does not get the password of recovery.",
     no_args_is_help=True,
 )
 setting = typer.Typer(
-    name="setting",
-    help="Fleet-wide settings, including the global switch for automatic recoveries.",
-    no_args_is_help=True,
+    help="Switch all recoveries off or on, or change other fleet-wide settings.", no_args_is_help=True
 )
 
 

@@ -45,9 +45,7 @@ from services.shared.runtime.values import parse_duration
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its id, alias or any member), or HOST:PORT.")
 ]
-app = typer.Typer(
-    name="policy", help="What automatic recovery may do, and how much data may be lost.", no_args_is_help=True
-)
+app = typer.Typer(help="Decide what automatic recovery may do, and how much it may lose.", no_args_is_help=True)
 
 
 _TYPES: Final = {name: (get_args(hint) or (hint,))[0] for name, hint in get_type_hints(Policy).items()}
@@ -146,10 +144,10 @@ async def _set_durability(
     if is_held:
         raise CtlError(f"the policy is stored, but not applied while {plan.refusal_reason}", Exit.REFUSED)
     if is_checked and not plan.refusal:
+        session.show_progress(line("waiting until the servers have their settings"))
         with continues("the policy is stored, and recovery continues to apply it"):
             await await_durability(session, request.policy)
-        if is_text:
-            session.renderer.print([line(f"the servers are configured for durability {value_text(durability)}")])
+        session.show_progress(line(f"The servers are configured for durability {value_text(durability)}."))
 
 
 async def _keep_other_fields(session: CommandSession, request: pb.SetPolicyRequest) -> None:

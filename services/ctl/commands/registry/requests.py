@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import typer
 from google.protobuf.message import Message
@@ -18,8 +18,7 @@ from services.ctl.arguments import RequestIdOption, fields_of, names_instance, p
 from services.ctl.client import DISCOVERY, PRIMARIES, REGISTRY, Method, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, OptionGroup, command, requester, with_parameters_of
-from services.ctl.text import line
-from services.ctl.views.registry import item_lines
+from services.ctl.views.registry import item_lines, written_line
 
 TargetArgument = Annotated[str, typer.Argument(metavar="TARGET", help="HOST:PORT, or a cluster: its id or alias.")]
 OnlyTargetArgument = Annotated[str, typer.Argument(metavar="TARGET", help="HOST:PORT, or a cluster; default: all.")]
@@ -63,16 +62,12 @@ def item_command(
 
     async def change(by: Author, session: CommandSession, subject: str = "", **given: Any) -> None:
         asked = request(**{**fields_of(request, given), **by.fields})
-        await write(session, method, asked, subject=subject, verb=_ENDS.get(name, ""))
+        await write(session, method, asked, subject=subject, removes=name in ("delete", "end"))
 
     async def show(session: CommandSession, *, fresh: bool, subject: str = "", **given: Any) -> None:
         await show_list(session, method, request(**fields_of(request, given)), fresh=fresh, subject=subject)
 
     return lambda declared: command(app, name)(with_parameters_of(declared, show if name == "list" else change))
-
-
-_ENDS: Final = {"delete": "deleted", "end": "ended"}
-"""Commands after which an item no longer exists, and what they have done to it."""
 
 
 async def write(
@@ -81,26 +76,25 @@ async def write(
     request: RequestT,
     *,
     subject: str = "",
-    verb: str = "",
+    removes: bool = False,
 ) -> None:
-    """Change an item and show it.
+    """Change an item, and confirm that with a sentence.
 
     Args:
         request: The request, without its subject.
         subject: Target, scope or cluster of the request as the user named it; empty = it has none.
-        verb: What happened to an item that no longer exists: `deleted`.
+        removes: The item no longer exists afterwards.
     """
     try:
         if subject:
             await set_subject(session.suite, request, subject)
         response = await session.suite.leader(REGISTRY.call(method, request))
     except CtlError as error:
-        if verb or error.exit_code is not Exit.NOT_FOUND or "instance" not in str(error):
+        if removes or error.exit_code is not Exit.NOT_FOUND or "instance" not in str(error):
             raise
         raise CtlError(f"{error}; use --force to accept it anyway", error.exit_code) from None
     item = getattr(response, response.DESCRIPTOR.fields[0].name)
-    lines = item_lines(item.DESCRIPTOR.name, [item])
-    session.show(lambda: [line(f"{verb}: ", *lines)] if verb else lines, item)
+    session.show(lambda: [written_line(item, removed=removes)], item)
 
 
 async def show_list(

@@ -7,8 +7,8 @@ import { href } from './show.js';
 
 const SERVER = String.raw`(\S+:\d+)`;
 const NAME = String.raw`([^\s-]\S*)`;
-/** The dialog asks for the reason, and always waits. */
-const IMPLIED = / --(?:reason|comment) (?:"[^"]*"|\S+)| --wait$/g;
+/** The dialog asks for the reason. */
+const IMPLIED = / --(?:reason|comment) (?:"[^"]*"|\S+)/g;
 
 const open = (...parts) => () => location.assign(href(...parts));
 
@@ -40,8 +40,8 @@ const commands = (cluster, failed) => [
   [`recover(?: ${SERVER})?`, (name = failed) => name && [`Recover ${name}`, () => actions.recover(name)]],
   onServer('rejoin', 'Rejoin', actions.rejoin),
   onServer('rebuild', 'Rebuild', actions.rebuild),
-  onServer('reattach', 'Reattach', actions.reattach),
-  onServer('repoint', 'Re-point', actions.repoint),
+  onServer('replication reattach', 'Reattach', actions.reattach),
+  onServer('replication repoint', 'Re-point', actions.repoint),
   onServer('discover', 'Discover', actions.discover),
   onServer('forget', 'Forget', actions.forget),
   onServer('server-key delete', 'Delete the pinned key of', actions.deleteServerKey),
@@ -50,7 +50,7 @@ const commands = (cluster, failed) => [
   onServer('replication stop', 'Stop replication of', actions.stopReplication),
   onServer('replication restart', 'Restart replication of', actions.restartReplication),
   onServer('replication skip', 'Skip the transaction on', actions.skipTransaction),
-  onServer('replication gtid-on', 'Enable GTID on', actions.enableGtid),
+  [`replication gtid ${SERVER} on`, (name) => [`Enable GTID on ${name}`, () => actions.enableGtid(name)]],
   onServer('errant inject', 'Inject the errant GTIDs of', actions.injectEmpty),
   [`relocate ${SERVER} --below ${SERVER}`, (name, source) => [`Move ${name} below ${source}`, () => actions.relocate(name, source)]],
   [`read-only ${SERVER} (on|off)`, (name, value) => [`Make ${name} ${value === 'on' ? 'read-only' : 'writable'}`, () => actions.setReadOnly(name, value === 'on')]],

@@ -60,7 +60,8 @@ def position_steps(
     raise Refused(
         ChangeRefusal.NO_GTID,
         f"{replica.key} uses file and offset, which are not valid on {target.key}, so it can be moved "
-        "only beside its source or below a sibling; or switch it to GTID first (`primacy replication gtid-on`)",
+        "only beside its source or below a sibling; or switch it to GTID first: "
+        f"`primacy replication gtid {replica.key} on`",
     )
 
 
@@ -183,7 +184,7 @@ def check_gtid(context: ChangeContext, replica: Instance, target: Instance, chan
         raise Refused(
             ChangeRefusal.NO_GTID,
             f"{replica.key} uses file and offset, which are not valid on {target.key}; "
-            "switch it to GTID first (`primacy replication gtid-on`)",
+            "switch it to GTID first (`primacy replication gtid HOST:PORT on`)",
         )
     if replica.flavor is not target.flavor:
         raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {replica.key} and {target.key} are of different flavors")

@@ -153,7 +153,7 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     broken = why_broken(target, situation.failed, None if positions else choice.field.flavor)
     if broken is not None:
         mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.field.by_gtid
-        remedy = f", as other replicas do: `primacy replication gtid-on {target.key}`" if mixed else ""
+        remedy = f", as other replicas do: `primacy replication gtid {target.key} on`" if mixed else ""
         return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
     without = why_no_source(target)
     if without is not None and (positions or len(situation.replicas) > 1):
