@@ -14,7 +14,7 @@ The file is a `TopologySnapshot` in protobuf JSON with two more members: `settin
 depth in the replication tree, whether it is a co-primary, and its cluster. Values in the file take precedence.
 
 Exit codes: 0 the file was analysed, with or without findings; 2 invalid arguments or an invalid file: standard error
-names the field and the line, and standard output is empty.
+names the field, and standard output is empty.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def read_case(text: str, now: datetime) -> Case:
         now: The time to use if the file contains none.
 
     Raises:
-        SnapshotFileError: The file is invalid; the message names the field and the line.
+        SnapshotFileError: The file is invalid; the message names the field.
     """
     file = read_offline_file(text)
     settings = file.more.get(SETTINGS, pb.AnalysisSettings())
@@ -85,16 +85,16 @@ def read_case(text: str, now: datetime) -> Case:
     assert isinstance(memory, pb.AnalysisMemory)
     taken = taken_time(file.snapshot) or now
     snapshot = _complete(file, _window(settings), taken)
-    return Case(snapshot, limits_with_policy(_limits(settings, file), policy), tuple(_memories(memory, file)), taken)
+    return Case(snapshot, limits_with_policy(_limits(settings), policy), tuple(_memories(memory, file)), taken)
 
 
-def _limits(settings: pb.AnalysisSettings, file: SnapshotFile) -> AnalysisLimits:
+def _limits(settings: pb.AnalysisSettings) -> AnalysisLimits:
     filters = "recovery_ignore_hostname_filters"
     for number, pattern in enumerate(settings.recovery_ignore_hostname_filters):
         try:
             re.compile(pattern)
         except re.error as error:
-            raise file.error(
+            raise SnapshotFileError(
                 ("settings", filters, number), f"{pattern!r} is not a regular expression: {error}"
             ) from None
     locked = settings.reasonable_locked_semi_sync
@@ -119,16 +119,16 @@ def _memories(memory: pb.AnalysisMemory, file: SnapshotFile) -> Iterator[Instanc
         try:
             key = InstanceKey.parse(entry.instance)
         except ValueError as error:
-            raise file.error((*path, "instance"), str(error)) from None
+            raise SnapshotFileError((*path, "instance"), str(error)) from None
         instance = file.snapshot.instances.get(key)
         if instance is None:
-            raise file.error((*path, "instance"), f"{key} is not among the instances")
+            raise SnapshotFileError((*path, "instance"), f"{key} is not among the instances")
         for place, problem in wrong_time(entry, "suspect_time", path):
-            raise file.error(place, problem)
+            raise SnapshotFileError(place, problem)
         position = BinlogPosition(entry.suspected_position.file, entry.suspected_position.position)
         if entry.HasField("suspect_time") and instance.binlog_position is None:
             problem = f"{key} has no binlog_position, so its position since then is unknown"
-            raise file.error((*path, "suspect_time"), problem)
+            raise SnapshotFileError((*path, "suspect_time"), problem)
         yield InstanceMemory(
             key,
             position if entry.HasField("suspected_position") else instance.binlog_position,

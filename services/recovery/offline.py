@@ -17,7 +17,7 @@ these defaults:
   position, else GTID.
 
 Exit codes: 0 planned; 1 the recovery is not possible, and the plan has the reason; 2 the arguments or the file are not
-valid: standard error names the field and the line, and standard output is empty; 3 the instance is not in the file.
+valid: standard error names the field, and standard output is empty; 3 the instance is not in the file.
 """
 
 from __future__ import annotations
@@ -134,9 +134,9 @@ def read_case(text: str, failed: InstanceKey, *, healthy: bool = False) -> Situa
     assert isinstance(message, registry_pb2.Policy)
     policy = PlanningPolicy(**values_of(message))
     for field, problem in invalid_fields(message):
-        raise file.error((POLICY, field), problem)
+        raise SnapshotFileError((POLICY, field), problem)
     if policy.max_lost_transactions is not None and policy.loss_rule is not LossRule.BOUNDED:
-        raise file.error((POLICY, "max_lost_transactions"), "belongs to the loss rule `bounded`")
+        raise SnapshotFileError((POLICY, "max_lost_transactions"), "belongs to the loss rule `bounded`")
     taken = taken_time(file.snapshot) or datetime.fromtimestamp(0, UTC)
     snapshot = with_omitted(file, complete_readings(file, _WINDOW, taken), None if healthy else failed, taken)
     return Situation(snapshot, failed, taken, policy)

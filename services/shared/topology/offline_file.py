@@ -105,7 +105,7 @@ ORCHESTRATOR: Final[Mapping[str, Spellings]] = {SETTINGS: _OF_SETTINGS, POLICY: 
 
 
 def read_offline_file(text: str) -> SnapshotFile:
-    """Parse such a file, or raise `SnapshotFileError`, which names the field and the line."""
+    """Parse such a file, or raise `SnapshotFileError`, which names the field."""
     return read_snapshot(text, _BESIDE, ORCHESTRATOR)
 
 

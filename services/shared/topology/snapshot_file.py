@@ -1,7 +1,7 @@
 """Reads a topology from a file, for analysis without servers.
 
 The file is protobuf JSON, as written by `primacy topology --output json`, or by `grpcurl` for `GetTopology`. People
-also write such files by hand, so every error names the field and the line. A file may have additional members, which
+also write such files by hand, so every error names the instance and the field. A file may have additional members, which
 the caller specifies.
 """
 
@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar
 
 from google.protobuf import json_format
-from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
-from google.protobuf.message_factory import GetMessageClass
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.shared.mysql.dialect import flavor_of
@@ -29,43 +28,8 @@ from services.shared.topology.snapshot import TopologySnapshot
 Path = tuple[str | int, ...]
 """Path of a value: names of members, and indexes in lists."""
 
-_WORD: Final = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]:,]|[^\s{}\[\]:,"]+')
+_MessageT = TypeVar("_MessageT", bound=Message)
 
-
-def places(text: str) -> Iterator[tuple[Path, int]]:
-    """Yield the path and line of every value in a valid JSON text; for a member, the line of its name."""
-    stack: list[str | int] = []  # Name or index within each open container.
-    opened: list[str] = []
-    line, at, expects_name = 1, 0, False
-    for match in _WORD.finditer(text):
-        line += text.count("\n", at, match.start())
-        at = match.start()
-        word = match[0]
-        if word in "}]":
-            opened.pop()
-            stack.pop()
-            expects_name = False
-        elif word == ",":
-            last = stack[-1]
-            expects_name = opened[-1] == "{"
-            if isinstance(last, int):
-                stack[-1] = last + 1
-        elif word == ":":
-            expects_name = False
-        elif expects_name:
-            stack[-1] = json.loads(word)
-            yield tuple(stack), line
-        else:
-            if not stack or isinstance(stack[-1], int):
-                yield tuple(stack), line
-            if word in "{[":
-                opened.append(word)
-                stack.append("" if word == "{" else 0)
-                expects_name = word == "{"
-
-
-_TEXT_LIKE: Final = ("google.protobuf.Duration", "google.protobuf.Timestamp")
-"""Messages that have a single value in JSON."""
 _SETS: Final = ("executed_gtid_set", "purged_gtid_set", "binlog_gtid_position")
 """GTID sets of an instance, which are checked for its flavor: a misread one could wrongly show that nothing is lost."""
 _MARIADB_GTID: Final = re.compile(r"\s*\d+-\d+-\d+\s*(,|$)")
@@ -77,13 +41,11 @@ _LATEST_S: Final = 253_370_764_800
 
 
 class SnapshotFileError(ValueError):
-    """A file is not a valid topology; `field` is a path such as `instances[2].endpoint`, empty = no JSON."""
+    """A file is invalid; `field` is a path such as `instances[2].endpoint`, empty = the file as a whole."""
 
-    def __init__(self, field: str, line: int, problem: str) -> None:
-        self.field = field
-        self.line = line
-        self.problem = problem
-        super().__init__(f"line {line}: {field}: {problem}" if field else f"line {line}: {problem}")
+    def __init__(self, path: Path, problem: str) -> None:
+        self.field = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
+        super().__init__(f"{self.field}: {problem}" if path else problem)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +54,6 @@ class SnapshotFile:
 
     snapshot: TopologySnapshot
     more: Mapping[str, Message] = field(default_factory=dict)
-    _lines: Mapping[Path, int] = field(default_factory=dict, repr=False)
     _written: Mapping[InstanceKey, Any] = field(default_factory=dict, repr=False)
 
     def says(self, key: InstanceKey, *names: str) -> bool:
@@ -104,27 +65,10 @@ class SnapshotFile:
         written = self._written[key].get("channels") or []
         return any(_says(raw, name) for raw in written if (raw.get("name") or "") == channel)
 
-    def error(self, path: Path, problem: str) -> SnapshotFileError:
-        """Return an error about one value, for callers with additional checks."""
-        return _error(self._lines, path, problem)
 
-
-@dataclass(frozen=True, slots=True)
-class MessageFile:
-    """Content of a file with a single message."""
-
-    message: Message
-    _lines: Mapping[Path, int] = field(repr=False)
-
-    def error(self, path: Path, problem: str) -> SnapshotFileError:
-        """Return an error about one value, for callers with additional checks."""
-        return _error(self._lines, path, problem)
-
-
-def read_message(text: str, kind: type[Message]) -> MessageFile:
+def read_message(text: str, kind: type[_MessageT]) -> _MessageT:
     """Parse a file with one message in protobuf JSON, or raise `SnapshotFileError`."""
-    whole, lines = _parse(text)
-    return MessageFile(_message(whole, kind, (), lines), lines)
+    return _message(_parse(text), kind, ())
 
 
 Spellings = Mapping[str, tuple[str, Callable[[Any], Any]] | None]
@@ -147,30 +91,33 @@ def read_snapshot(
     Raises:
         SnapshotFileError: The file is invalid.
     """
-    whole, lines = _unwrapped(*_parse(text))
+    whole = _unwrapped(_parse(text))
     messages = {}
     for name, kind in (more or {}).items():
         value = whole.pop(name, None)
         if value is not None:
             known = (spellings or {}).get(name, {})
-            messages[name] = _message(_respelled(value, known, (name,), lines), kind, (name,), lines)
-    snapshot = _message(whole, pb.TopologySnapshot, (), lines)
-    assert isinstance(snapshot, pb.TopologySnapshot)
+            messages[name] = _message(_respelled(value, known, (name,)), kind, (name,))
+    written = whole.pop("instances", None) or []
+    if not isinstance(written, list):
+        raise SnapshotFileError(("instances",), "expected a list […]")
+    snapshot = _message(whole, pb.TopologySnapshot, ())
+    # One at a time, because many errors of protobuf name the field, but not the element of the list.
+    snapshot.instances.extend(_message(raw, pb.Instance, ("instances", place)) for place, raw in enumerate(written))
     for instance in snapshot.instances:
         if instance.flavor == pb.FLAVOR_UNSPECIFIED:
             instance.flavor = flavor_to_proto(_flavor(instance))
     for path, problem in (*wrong_time(snapshot, "snapshot_time", ()), *_wrong_instances(snapshot)):
-        raise _error(lines, path, problem)
-    written = whole.get("instances") or []
+        raise SnapshotFileError(path, problem)
     by_key = {key_from_proto(instance.endpoint): raw for instance, raw in zip(snapshot.instances, written, strict=True)}
     try:
         topology = snapshot_from_proto(snapshot)
     except ValueError as error:
-        raise _error(lines, (), f"the port of an endpoint is not a number: {error}") from None
-    return SnapshotFile(_without_dead_ends(topology), messages, lines, by_key)
+        raise SnapshotFileError((), f"the port of an endpoint is not a number: {error}") from None
+    return SnapshotFile(_without_dead_ends(topology), messages, by_key)
 
 
-def _respelled(value: Any, spellings: Spellings, path: Path, lines: Mapping[Path, int]) -> Any:
+def _respelled(value: Any, spellings: Spellings, path: Path) -> Any:
     """Return a member with the field names of the proto; raise `SnapshotFileError` for invalid or repeated fields."""
     if not isinstance(value, dict):
         return value
@@ -181,27 +128,23 @@ def _respelled(value: Any, spellings: Spellings, path: Path, lines: Mapping[Path
             continue
         proper, convert = known
         if _says(own, proper):
-            raise _error(lines, (*path, name), f"it is already present as {proper}")
+            raise SnapshotFileError((*path, name), f"it is already present as {proper}")
         if value[name] is not None:
             own[proper] = convert(value[name])
     return own
 
 
-def _unwrapped(whole: dict[str, Any], lines: dict[Path, int]) -> tuple[dict[str, Any], dict[Path, int]]:
+def _unwrapped(whole: dict[str, Any]) -> dict[str, Any]:
     """Return the snapshot of a `GetTopology` response, as gRPC tools print it; other files are unchanged."""
     snapshot = whole.get(_ANSWER)
     if not isinstance(snapshot, dict):
-        return whole, lines
-    beside = {name: value for name, value in whole.items() if name not in _BESIDE_SNAPSHOT and name not in snapshot}
-    return {**snapshot, **beside}, {path[1:] if path[:1] == (_ANSWER,) else path: line for path, line in lines.items()}
+        return whole
+    return {name: value for name, value in whole.items() if name not in _BESIDE_SNAPSHOT} | snapshot
 
 
-def _says(value: Any, *names: str | int) -> bool:
+def _says(value: Any, *names: str) -> bool:
     for name in names:
-        if isinstance(name, int):
-            value = value[name]
-        else:
-            value = (value or {}).get(name, (value or {}).get(_in_camel_case(name)))
+        value = (value or {}).get(name, (value or {}).get(_in_camel_case(name)))
     return value is not None
 
 
@@ -218,132 +161,32 @@ def _without_dead_ends(snapshot: TopologySnapshot) -> TopologySnapshot:
     return replace(snapshot, instances=instances)
 
 
-def _error(lines: Mapping[Path, int], path: Path, problem: str) -> SnapshotFileError:
-    """Return an error about a value, or about its parent if the value is absent."""
-    plain = _as_in_proto(path)
-    line = next((lines[plain[:length]] for length in range(len(path), -1, -1) if plain[:length] in lines), 1)
-    return SnapshotFileError(_dotted(path), line, problem)
-
-
-def _as_in_proto(path: Path) -> Path:
-    """Return a path with the field names of the proto, whichever spelling the file uses."""
-    return tuple(
-        re.sub("[A-Z]", lambda capital: f"_{capital[0].lower()}", part) if isinstance(part, str) else part
-        for part in path
-    )
-
-
-def _dotted(path: Path) -> str:
-    return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).removeprefix(".")
-
-
-def _parse(text: str) -> tuple[dict[str, Any], dict[Path, int]]:
+def _parse(text: str) -> dict[str, Any]:
     try:
         whole = json.loads(text, object_pairs_hook=_without_repetition)
     except json.JSONDecodeError as error:
-        raise SnapshotFileError("", error.lineno, f"invalid JSON: {error.msg} (column {error.colno})") from None
-    except _Repeated as repeated:
-        line = next((line for path, line in _repeated_lines(text, repeated.name)), 1)
-        raise SnapshotFileError(repeated.name, line, "duplicate name") from None
+        raise SnapshotFileError((), f"invalid JSON: {error}") from None
     except RecursionError:
-        raise SnapshotFileError("", 1, "nested too deeply") from None
+        raise SnapshotFileError((), "nested too deeply") from None
     if not isinstance(whole, dict):
-        raise SnapshotFileError("", 1, "the file must be one JSON object {…}")
-    return whole, {_as_in_proto(path): line for path, line in places(text)}
-
-
-class _Repeated(Exception):
-    def __init__(self, name: str) -> None:
-        self.name = name
+        raise SnapshotFileError((), "the file must be one JSON object {…}")
+    return whole
 
 
 def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    seen: set[str] = set()
-    for name, _ in pairs:
-        if name in seen:
-            raise _Repeated(name)
-        seen.add(name)
-    return dict(pairs)
+    members = dict(pairs)
+    if len(members) < len(pairs):
+        raise SnapshotFileError((Counter(name for name, _ in pairs).most_common(1)[0][0],), "duplicate name")
+    return members
 
 
-def _repeated_lines(text: str, name: str) -> Iterator[tuple[Path, int]]:
-    seen: set[Path] = set()
-    for path, line in places(text):
-        if path in seen and path[-1] == name:
-            yield path, line
-        seen.add(path)
-
-
-def _message(value: Any, kind: type[Message], path: Path, lines: Mapping[Path, int]) -> Message:
-    message = kind()
-    try:
-        return json_format.ParseDict(value, message)
-    except (json_format.ParseError, TypeError, AttributeError, ValueError, OverflowError) as error:
-        # Protobuf's error names neither the position nor the expected value, so search for them. This is slower than
-        # parsing.
-        for place, problem in _wrong(value, cast(Descriptor, message.DESCRIPTOR), path):
-            raise _error(lines, place, problem) from None
-        raise _error(lines, path, str(error)) from None
-
-
-def _wrong(value: Any, descriptor: Descriptor, path: Path) -> Iterator[tuple[Path, str]]:
-    """Yield the values that do not match a message, in the order of the file."""
+def _message(value: Any, kind: type[_MessageT], path: Path) -> _MessageT:
     if not isinstance(value, dict):
-        yield path, "expected an object {…}"
-        return
-    fields = {name: field for field in descriptor.fields for name in (field.name, field.json_name)}
-    for name, content in value.items():
-        place = (*path, name)
-        if name not in fields:
-            known = ", ".join(field.name for field in descriptor.fields)
-            yield place, f"{descriptor.name} has no such field; it has {known}"
-        elif content is not None:
-            yield from _wrong_field(content, fields[name], place)
-
-
-def _wrong_field(value: Any, described: FieldDescriptor, path: Path) -> Iterator[tuple[Path, str]]:
-    if not described.is_repeated:
-        yield from _wrong_value(value, described, path)
-    elif not isinstance(value, list):
-        yield path, "expected a list […]"
-    else:
-        for place, item in enumerate(value):
-            yield from _wrong_value(item, described, (*path, place))
-
-
-def _wrong_value(value: Any, described: FieldDescriptor, path: Path) -> Iterator[tuple[Path, str]]:
-    nested = described.message_type
-    if nested is not None and nested.full_name not in _TEXT_LIKE:
-        yield from _wrong(value, nested, path)
-        return
-    name = described.name
-    # Each value is checked in its own message, so that protobuf's error refers to this value.
-    assert described.containing_type is not None
-    message = GetMessageClass(described.containing_type)()
+        raise SnapshotFileError(path, "expected an object {…}")
     try:
-        json_format.ParseDict({name: [value] if described.is_repeated else value}, message)
-    except (json_format.ParseError, ValueError, OverflowError) as error:
-        yield path, f"{json.dumps(value, ensure_ascii=False)} is not {_expected(described)}: {_reason(error)}"
-
-
-def _expected(described: FieldDescriptor) -> str:
-    if described.enum_type is not None:
-        return f"one of {', '.join(described.enum_type.values_by_name)}"
-    if described.message_type is not None:
-        example = '"1.5s"' if described.message_type.name == "Duration" else '"2026-01-31T12:00:00Z"'
-        return f"a {described.message_type.name.lower()} such as {example}"
-    match described.cpp_type:
-        case FieldDescriptor.CPPTYPE_BOOL:
-            return "true or false"
-        case FieldDescriptor.CPPTYPE_STRING:
-            return "a string"
-        case _:
-            return "a number of its range"
-
-
-def _reason(error: Exception) -> str:
-    """Return protobuf's reason without its own path."""
-    return re.sub(r"( at [\w.\[\]]+)?\.*$", "", str(error).rpartition(" field: ")[2])
+        return json_format.ParseDict(value, kind())
+    except (json_format.ParseError, TypeError, AttributeError, ValueError, OverflowError) as error:
+        raise SnapshotFileError(path, " ".join(str(error).split()).rstrip(".")) from None
 
 
 def _flavor(instance: pb.Instance) -> Flavor | None:

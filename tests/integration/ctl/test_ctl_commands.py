@@ -158,7 +158,7 @@ async def test_topology_of_a_file_is_drawn_as_a_picture(tmp_path: Path) -> None:
     assert done.code == 0
     assert 'i0["p:3306<br/>' in done.out
     assert (refused.code, refused.out) == (2, "")
-    assert "line 1: instances[0].endpoint: '' is not host:port" in refused.err
+    assert "instances[0].endpoint: '' is not host:port" in refused.err
 
 
 async def test_watched_topology_is_shown_at_each_change_and_not_when_nothing_changes() -> None:

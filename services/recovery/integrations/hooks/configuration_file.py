@@ -1,4 +1,4 @@
-"""Reads the hooks file: a `HookConfiguration` in protobuf JSON. Errors name the field and the line."""
+"""Reads the hooks file: a `HookConfiguration` in protobuf JSON. Errors name the field."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from services.recovery.core.hooks import (
 )
 from services.shared.runtime.mapping import duration_from_proto
 from services.shared.runtime.values import parse_host_port
-from services.shared.topology.snapshot_file import read_message
+from services.shared.topology.snapshot_file import SnapshotFileError, read_message
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _LOOKS_LIKE_ONE: Final = re.compile(r"\{[A-Za-z]+\}")
@@ -46,9 +46,7 @@ class _Wrong(ValueError):
 
 
 def read_hooks(text: str) -> Hooks:
-    file = read_message(text, pb.HookConfiguration)
-    message = file.message
-    assert isinstance(message, pb.HookConfiguration)
+    message = read_message(text, pb.HookConfiguration)
     hooks: list[Hook] = []
     for point in HookPoint:
         names: set[str] = set()
@@ -58,15 +56,15 @@ def read_hooks(text: str) -> Hooks:
                 if hook.name in names:
                     raise _Wrong(("name",), "is the name of another hook of this point")
             except _Wrong as wrong:
-                raise file.error((point.value, place, *wrong.path), str(wrong)) from None
+                raise SnapshotFileError((point.value, place, *wrong.path), str(wrong)) from None
             names.add(hook.name)
             hooks.append(hook)
     for hook in hooks:
         if hook.point in (HookPoint.FENCE, HookPoint.REBUILD) and (hook.background or hook.on_failure is not None):
             problem = "are called once each, and recovery waits for them: background and on_failure are not allowed"
-            raise file.error((hook.point.value,), problem)
+            raise SnapshotFileError((hook.point.value,), problem)
     if len(message.rebuild) > 1:
-        raise file.error((HookPoint.REBUILD.value,), "has more than one hook")
+        raise SnapshotFileError((HookPoint.REBUILD.value,), "has more than one hook")
     return Hooks(tuple(hooks), message.detection_may_veto)
 
 

@@ -225,9 +225,9 @@ def test_file_says_hooks() -> None:
 @pytest.mark.parametrize(
     ("wrong", "told"),
     [
-        ({"name": "a b"}, "line 1: pre_failover[0].name: is not a name"),
-        ({"exec": None}, "line 1: pre_failover[0]: has none of exec, grpc and http"),
-        ({"exec": {"argv": []}}, "line 1: pre_failover[0].exec.argv: does not start with a program"),
+        ({"name": "a b"}, "pre_failover[0].name: is not a name"),
+        ({"exec": None}, "pre_failover[0]: has none of exec, grpc and http"),
+        ({"exec": {"argv": []}}, "pre_failover[0].exec.argv: does not start with a program"),
         ({"exec": {"argv": ["{failedHost}"]}}, "pre_failover[0].exec.argv: does not start with a program"),
         ({"exec": {"argv": ["x", "--host={failedHost}"]}}, "exec.argv[1]: {failedHost} must be a whole argument"),
         ({"exec": {"argv": ["x", "{failedhost}"]}}, "exec.argv[1]: is not a placeholder"),
@@ -237,7 +237,7 @@ def test_file_says_hooks() -> None:
         ({"background": True, "on_failure": "ON_FAILURE_ABORT"}, "pre_failover[0].on_failure: nothing waits"),
         ({"exec": None, "http": {"url": "file:///etc/passwd"}}, "pre_failover[0].http.url: is not http://"),
         ({"exec": None, "grpc": {"endpoint": "7000"}}, "pre_failover[0].grpc.endpoint: '7000' is not host:port"),
-        ({"shell": "rm"}, "pre_failover[0].shell"),
+        ({"shell": "rm"}, 'no field named "shell" at "HookConfiguration.pre_failover[0]"'),
     ],
 )
 def test_file_that_says_something_impossible_is_refused_by_field(wrong: dict[str, Any], told: str) -> None:
