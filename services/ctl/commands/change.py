@@ -332,7 +332,7 @@ async def repoint(
 
     Transactions that were received but not applied are fetched again.
     """
-    request = pb.RepointRequest(source=parse_endpoint(source) if source else None, **_waiting(channel, step_timeout))
+    request = pb.RepointRequest(source=parse_endpoint(source) if source else "", **_waiting(channel, step_timeout))
     return await change.run(session, request, "{instance} was re-pointed.")
 
 

@@ -189,8 +189,8 @@ def progress_line(step: recovery_pb2.Step) -> Line:
     if is_brief or step.state in (step.STATE_UNSPECIFIED, step.STATE_PLANNED):
         return ()
     state = Span(f"{enum_word(recovery_pb2.Step.State, step.state):<7}", _STATES.get(step.state, Mood.PLAIN))
-    details = bad(step.error) if step.error else step.outcome or step.purpose
-    return line(f"  {step_word(step):<9} ", state, " ", f"{_where(step)}  " if _where(step) else "", details)
+    details = f"{_where(step)}  {step.error or step.outcome or step.purpose}".strip()
+    return line(f"  {step_word(step):<9} ", state, " ", bad(details) if step.error else details)
 
 
 def remaining_lines(step: recovery_pb2.Step) -> list[Line]:

@@ -1,8 +1,8 @@
 """Reads a topology from a file, for analysis without servers.
 
 The file is protobuf JSON, as written by `primacy topology --output json`, or by `grpcurl` for `GetTopology`. People
-also write such files by hand, so every error names the instance and the field. A file may have additional members, which
-the caller specifies.
+also write such files by hand, so errors name the instance and the field. A file may have additional members, which the
+caller specifies.
 """
 
 from __future__ import annotations

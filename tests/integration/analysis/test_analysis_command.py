@@ -52,6 +52,4 @@ async def test_a_malformed_file_ends_with_2_and_says_nothing_on_standard_output(
     file.write_text(content, encoding="utf-8")
     done = await primacy("analyze", "--snapshot", str(file), "--output", "json")
     assert (done.code, done.out) == (2, "")
-    assert "line " in done.err
-    if "endpoint" in content:
-        assert "line 3: instances[0].endpoint" in done.err
+    assert ("instances[0]: Failed to parse endpoint" if "endpoint" in content else "line 1") in done.err

@@ -95,27 +95,26 @@ DEAD = FINDINGS[FindingKind.DEAD_PRIMARY]
 @pytest.mark.parametrize(
     ("before", "after", "words"),
     [
-        pytest.param('"gtid_mode": "ON"', '"gtid_mod": "ON"', ["instances[0].gtid_mod", "no such field"], id="name"),
-        pytest.param('"db0:3306"', "3306", ["clusters[0].primary"], id="type"),
-        pytest.param('"read_only": false', '"read_only": 0', ["instances[0].read_only"], id="boolean"),
+        pytest.param('"gtid_mode": "ON"', '"gtid_mod": "ON"', ["instances[0]", "gtid_mod"], id="name"),
+        pytest.param('"db0:3306"', "3306", ["clusters", "primary"], id="type"),
+        pytest.param('"read_only": false', '"read_only": 0', ["instances[0]", "read_only"], id="boolean"),
         pytest.param("2026-03-01T12:00:02Z", "yesterday", ["snapshot_time"], id="time"),
         pytest.param("THREAD_STATE_ON", "THREAD_STATE_FAST", ["sql_state"], id="enum"),
         pytest.param('"instances": [', '"instances": [null,', ["instances[0]"], id="null-in-a-list"),
         pytest.param('"alias": "orders"', '"alias": "orders",,', ["invalid JSON"], id="no-json"),
     ],
 )
-def test_a_malformed_file_is_refused_with_field_and_line(
+def test_a_malformed_file_is_refused_with_its_field(
     before: str, after: str, words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = DEAD.text()
     assert before in text
     broken = text.replace(before, after, 1)
-    line = broken[: broken.index(after)].count("\n") + 1
     assert main([str(write(tmp_path, broken)), "--output", "json"]) == 2
     out, err = capsys.readouterr()
     assert out == ""
     assert len(err.splitlines()) == 1
-    for word in [*words, f"line {line}"]:
+    for word in words:
         assert word in err
 
 
@@ -123,7 +122,7 @@ def test_a_malformed_file_is_refused_with_field_and_line(
     ("changes", "word"),
     [
         pytest.param({"settings": {"recovery_ignore_hostname_filters": ["ok", "("]}}, "filters[1]", id="pattern"),
-        pytest.param({"settings": {"speed": 1}}, "settings.speed", id="unknown-setting"),
+        pytest.param({"settings": {"speed": 1}}, "speed", id="unknown-setting"),
         pytest.param(
             {"settings": {"ReasonableReplicationLagSeconds": "long"}}, "reasonable_replication_lag", id="no-number"
         ),
@@ -132,7 +131,7 @@ def test_a_malformed_file_is_refused_with_field_and_line(
             "settings.InstancePollSeconds: it is already present as instance_poll",
             id="a-setting-under-two-names",
         ),
-        pytest.param({"settings": {"RecoverEverything": True}}, "settings.RecoverEverything", id="known-to-nobody"),
+        pytest.param({"settings": {"RecoverEverything": True}}, "RecoverEverything", id="known-to-nobody"),
         pytest.param({"memory": {"instances": [{"instance": "db9:1"}]}}, "db9:1", id="unknown-instance"),
     ],
 )

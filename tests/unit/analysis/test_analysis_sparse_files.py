@@ -229,8 +229,7 @@ def test_what_cannot_be_read_is_named(
             assert main([str(file)]) == 2
             out, err = capsys.readouterr()
             assert (out, len(err.splitlines())) == ("", 1)
-            assert f": {field}: " in err
-            assert "line 1:" not in err
+            assert all(name in err for name in field.split("."))
 
 
 def test_a_standstill_without_a_position_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

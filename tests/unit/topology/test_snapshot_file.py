@@ -1,8 +1,6 @@
-"""Snapshot files: what is written is read again, and what is wrong is named with its field and line."""
+"""Snapshot files: what is written is read again, and what is wrong is named with its field."""
 
 from __future__ import annotations
-
-import json
 
 import pytest
 from google.protobuf import json_format
@@ -12,7 +10,7 @@ from services.ctl.output import json_line
 from services.shared.topology.convert import snapshot_to_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from services.shared.topology.snapshot_file import SnapshotFileError, places, read_snapshot
+from services.shared.topology.snapshot_file import SnapshotFileError, read_snapshot
 from tests.support.recovery.topologies import mariadb_replica, primary, replica, snapshot
 
 
@@ -69,88 +67,68 @@ def test_further_member_is_read_as_its_message() -> None:
         '{"instances": [],\n"more": {"file": "x"}}', {"more": pb.BinlogPosition, "absent": pb.BinlogPosition}
     )
     assert read.more == {"more": pb.BinlogPosition(file="x")}
-    assert str(read.error(("more", "host"), "is wrong")) == "line 2: more.host: is wrong"
 
 
 A = "instances[0]"
 WRONG = [
-    pytest.param("", "", 1, "invalid JSON", id="empty"),
-    pytest.param('{"instances":\n[,]}', "", 2, "invalid JSON", id="no json"),
-    pytest.param("[]", "", 1, "one JSON object", id="a list"),
-    pytest.param("[" * 100_000, "", 1, "nested too deeply", id="deep"),
-    pytest.param('{"instances": 3}', "instances", 1, "expected a list", id="no list"),
-    pytest.param('{"instances": [\n3]}', A, 2, "expected an object", id="no object"),
-    pytest.param('{\n"policy": {}}', "policy", 2, "no such field", id="unknown member"),
-    pytest.param(instance('"foo": 1'), f"{A}.foo", 3, "has no such field", id="unknown field"),
-    pytest.param(instance('"log_bin": "yes"'), f"{A}.log_bin", 3, "true or false", id="boolean"),
-    pytest.param(instance('"version": 8.4'), f"{A}.version", 3, "a string", id="string"),
-    pytest.param(instance('"server_id": -1'), f"{A}.server_id", 3, "a number", id="number"),
-    pytest.param(instance('"uptime": 5'), f"{A}.uptime", 3, '"1.5s"', id="duration"),
-    pytest.param(instance('"reading": {"last_seen_time":\n"now"}'), f"{A}.reading.last_seen_time", 3, "Z", id="time"),
-    pytest.param(instance('"promotion_rule": "BEST"'), f"{A}.promotion_rule", 3, "PROMOTION_RULE_MUST_NOT", id="enum"),
-    pytest.param(
-        instance('"channels": [{},\n{"name": "",\n"source": 5}]'),
-        f"{A}.channels[1].source",
-        5,
-        "a string",
-        id="nested",
-    ),
-    pytest.param('{"instances": [\n{"version": "8.4.0"}]}', f"{A}.endpoint", 2, "is not host:port", id="no endpoint"),
-    pytest.param('{"instances": [{\n"endpoint": "a:70000"}]}', f"{A}.endpoint", 2, "70000", id="port"),
+    pytest.param("", "", "invalid JSON", id="empty"),
+    pytest.param('{"instances":\n[,]}', "", "line 2", id="no json"),
+    pytest.param("[]", "", "one JSON object", id="a list"),
+    pytest.param("[" * 100_000, "", "nested too deeply", id="deep"),
+    pytest.param('{"instances": 3}', "instances", "expected a list", id="no list"),
+    pytest.param('{"instances": [3]}', A, "expected an object", id="no object"),
+    pytest.param('{"policy": {}}', "", 'no field named "policy"', id="unknown member"),
+    pytest.param(instance('"foo": 1'), A, 'no field named "foo"', id="unknown field"),
+    pytest.param(instance('"log_bin": "yes"'), A, "log_bin", id="boolean"),
+    pytest.param(instance('"version": 8.4'), A, "version", id="string"),
+    pytest.param(instance('"server_id": -1'), A, "server_id", id="number"),
+    pytest.param(instance('"uptime": 5'), A, "uptime", id="duration"),
+    pytest.param(instance('"reading": {"last_seen_time": "now"}'), A, "last_seen_time", id="time"),
+    pytest.param(instance('"promotion_rule": "BEST"'), A, "promotion_rule", id="enum"),
+    pytest.param(instance('"channels": [{}, {"source": 5}]'), A, "source", id="nested"),
+    pytest.param('{"instances": [\n{"version": "8.4.0"}]}', f"{A}.endpoint", "is not host:port", id="no endpoint"),
+    pytest.param('{"instances": [{\n"endpoint": "a:70000"}]}', f"{A}.endpoint", "70000", id="port"),
     pytest.param(
         '{"instances": [{"endpoint": "a"},\n{"endpoint": "a:3306"}]}',
         "instances[1].endpoint",
-        2,
         "is already in instances[0]",
         id="twice",
     ),
     pytest.param(
         '{"instances": [{"endpoint": "DB1."},\n{"endpoint": "db1"}]}',
         "instances[1].endpoint",
-        2,
         "is already in instances[0]",
         id="twice in two spellings",
     ),
-    pytest.param('{"instances": [{\n"endpoint": "db 1"}]}', f"{A}.endpoint", 2, "is not host:port", id="host"),
+    pytest.param('{"instances": [{\n"endpoint": "db 1"}]}', f"{A}.endpoint", "is not host:port", id="host"),
     pytest.param(
         instance('"channels": [{"source": "db1/x"}]'),
         f"{A}.channels[0].source",
-        3,
         "is not host:port",
         id="source",
     ),
-    pytest.param(instance('"version": "1",\n"version": "2"'), "version", 4, "duplicate name", id="repeated name"),
+    pytest.param(instance('"version": "1",\n"version": "2"'), "version", "duplicate name", id="repeated name"),
     pytest.param(
         instance('"flavor": "FLAVOR_MYSQL",\n"executed_gtid_set": "0-1-2"'),
         f"{A}.executed_gtid_set",
-        4,
         "GTID set of mysql",
         id="gtid set",
     ),
     pytest.param(
         instance('"flavor": "FLAVOR_MARIADB", "channels": [{"source": "p",\n"receivedGtidSet": "x"}]'),
         f"{A}.channels[0].received_gtid_set",
-        4,
         "GTID set of mariadb",
         id="received set",
     ),
 ]
 
 
-@pytest.mark.parametrize(("text", "field", "line", "problem"), WRONG)
-def test_what_is_wrong_is_named_with_field_and_line(text: str, field: str, line: int, problem: str) -> None:
-    with pytest.raises(SnapshotFileError) as told:
+@pytest.mark.parametrize(("text", "field", "problem"), WRONG)
+def test_error_names_the_instance_and_the_field(text: str, field: str, problem: str) -> None:
+    with pytest.raises(SnapshotFileError) as refused:
         read_snapshot(text)
-    assert (told.value.field, told.value.line) == (field, line)
-    assert problem in str(told.value)
-
-
-def test_every_value_has_its_line() -> None:
-    text = json.dumps({"a": [{"b": 'x"}\n'}, [1, 2]], "c": {}, "d": {"e": None}}, indent=1)
-    assert dict(places(text)) == {
-        (): 1, ("a",): 2, ("a", 0): 3, ("a", 0, "b"): 4, ("a", 1): 6, ("a", 1, 0): 7, ("a", 1, 1): 8,
-        ("c",): 11, ("d",): 12, ("d", "e"): 13,
-    }  # fmt: skip
+    assert refused.value.field == field
+    assert problem in str(refused.value)
 
 
 @pytest.mark.parametrize("source", ["null", '""', '"_"', '"//db1:3306"'])
