@@ -1,4 +1,4 @@
-# One image, one command per service: python -m services.<discovery|analysis|recovery|consensus>.
+# One image, one command per service: python -m services.<discovery|analysis|recovery|consensus|gateway>.
 ARG PYTHON_IMAGE=python:3.11-slim-bookworm
 
 FROM ${PYTHON_IMAGE} AS build
@@ -15,7 +15,8 @@ FROM ${PYTHON_IMAGE}
 RUN useradd --system --uid 10001 --home-dir /var/lib/primacy --create-home primacy
 COPY --from=build /opt/primacy /opt/primacy
 ENV PATH=/opt/primacy/bin:$PATH PYTHONSAFEPATH=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
-USER primacy
+# By number, so that Kubernetes can verify `runAsNonRoot`.
+USER 10001
 WORKDIR /var/lib/primacy
 VOLUME /var/lib/primacy
 CMD ["primacy", "--help"]

@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking test test-unit test-full test-versions demo demo-picture console-picture bench simulate mutants chaos faults fuzz release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture bench simulate mutants chaos faults fuzz release clean
 
 UV_VERSION := 0.13.8
 TOOLS := .tools
@@ -31,6 +31,7 @@ MINUTES ?= $(if $(KILLS),60,5)
 SEED ?= 1
 TESTS ?=
 JOBS ?= 2
+COMPOSE ?= docker compose
 # Tests start hundreds of servers, whose files are synced again and again: in memory they take a third of the time less. What
 # is there survives kill -9 as on a disk.
 SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/null | tail -n 1)" -gt 8000000 2>/dev/null \
@@ -108,6 +109,12 @@ test-versions: setup lab stores ## Run the tests on real servers on each version
 	  echo "==> $$choice pytest -m $$flavor $(TESTS)"; \
 	  env $$choice TMPDIR=$(SCRATCH) $(PYTEST) -m $$flavor $(TESTS) || failed="$$failed $$version"; \
 	done; test -z "$$failed" || { echo "failed on:$$failed" >&2; exit 1; }
+
+test-compose: setup ## Take the Compose environment through a failover, a rejoin, down and up; needs Docker [COMPOSE="docker compose"]
+	@$(PYTHON) -m tests.staging $(COMPOSE)
+
+playground: setup default-lab ## Run servers, three nodes, an application and the web console until Ctrl-C; break what you like
+	@$(PYTHON) -m demo.playground
 
 demo: setup default-lab ## Kill a primary and watch the suite promote a replica
 	@$(PYTHON) -m demo

@@ -2,8 +2,6 @@
 #   docker compose -f compose.yaml -f compose.topology.yaml -f compose.observability.yaml up --build
 # Grafana: http://127.0.0.1:3000, Prometheus: :9090, Alertmanager: :9093, traces: :16686
 
-version: "3.8"
-
 x-telemetry: &telemetry
   environment:
     OTEL_EXPORTER_OTLP_ENDPOINT: http://collector:4317

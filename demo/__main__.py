@@ -1,7 +1,7 @@
 """`python -m demo [--svg FILE]`: kill a primary and watch the suite promote a replica.
 
-Exits with 0 only if writes resumed on the successor, none that was acknowledged is lost, and every surviving replica
-follows it.
+Exits with 0 only if writes resumed on the successor, none that was acknowledged is lost, every surviving replica
+follows it, and the cluster is healthy again with the former primary as a replica.
 """
 
 from __future__ import annotations

@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from primacy.recovery.v1 import health_pb2
+
 from demo.failure import StoryFailed
 from demo.views import NodeOpinion, opinions
-from services.ctl.client import Suite
+from services.ctl.client import HEALTH, Suite
+from services.ctl.failure import CtlError
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet
 
 _SETTLE_WITHIN_S: Final = 90.0
 _AGREE_WITHIN_S: Final = 60.0
+_HEAL_WITHIN_S: Final = 150.0
 
 
 async def settled(suite: Suite, instance_count: int) -> list[NodeOpinion]:
@@ -56,6 +60,31 @@ async def within(seconds: float, condition: Callable[[], Awaitable[bool]], lacki
         await eventually(condition, within=seconds)
     except AssertionError:
         raise StoryFailed(f"not within {seconds:.0f} s: {lacking()}") from None
+
+
+async def healthy(suite: Suite, fleet: Fleet) -> str:
+    """Wait until all servers but one replicate and the verdict is healthy; return the summary of the verdict."""
+    call = HEALTH.call(lambda stub: stub.GetHealth, health_pb2.GetHealthRequest())
+    summary = ""
+
+    async def is_healthy() -> bool:
+        nonlocal summary
+        try:
+            health = (await suite.first(call)).fleet
+        except CtlError as error:
+            summary = str(error)
+            return False
+        summary = health.summary
+        if health.verdict != health_pb2.VERDICT_HEALTHY:
+            return False
+        return all(_replica_count(opinion) == len(fleet) - 1 for opinion in await opinions(suite))
+
+    await within(_HEAL_WITHIN_S, is_healthy, lambda: f"the cluster is not complete and healthy: {summary}")
+    return summary
+
+
+def _replica_count(opinion: NodeOpinion) -> int:
+    return sum(instance.replicating for instance in opinion.snapshot.instances.values()) if opinion.snapshot else 0
 
 
 async def agreed(suite: Suite, successor: str, fleet: Fleet) -> list[NodeOpinion]:

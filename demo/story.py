@@ -1,27 +1,26 @@
-"""The story: build, watch, kill, recover, count."""
+"""The story: build, watch, kill, recover, count, heal."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import shutil
-import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, Final
 
-from demo.agreement import agreed, settled
+from primacy.recovery.v1 import recovery_pb2
+
+from demo.agreement import agreed, healthy, settled
 from demo.failure import StoryFailed
 from demo.narrator import Narrator
 from demo.proof import Proof, prove
 from demo.scene import RECOVER_WITHIN_S, Scene, published, show_recovery
-from demo.suite import NODE_COUNT, running_suite
-from demo.views import NodeOpinion
+from demo.servers import deploy, keep_running
+from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_directory
+from demo.views import NodeOpinion, opinions
 from services.ctl.client import Suite, leader_first
+from services.ctl.commands.recoveries import list_recoveries
 from services.ctl.nodes import NodeAddress
 from services.ctl.text import Line, bad, columns, good, line, strong
+from services.ctl.views.recoveries import recovery_cells
 from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
 from services.shared.topology.snapshot import TopologySnapshot
@@ -38,37 +37,22 @@ async def tell(narrator: Narrator) -> None:
     """Run the whole demo.
 
     Raises:
-        StoryFailed: Writes did not resume, an acknowledged one is lost, or a replica does not follow.
+        StoryFailed: Writes did not resume, an acknowledged one is lost, a replica does not follow, or the
+            cluster does not heal.
         LabError: The servers do not start.
         CtlError: The suite does not start or stopped to answer.
     """
     narrator.stage("Starting four MySQL servers: a primary and three replicas, semi-synchronous")
     async with Lab() as lab:
-        fleet = await lab.deploy(TOPOLOGY, semi_sync=True)
+        fleet = await deploy(lab, TOPOLOGY)
         narrator.say(", ".join(f"{instance.name} {instance.endpoint}" for instance in fleet))
         narrator.stage(f"Starting {NODE_COUNT} nodes of primacy, each with five services")
-        with _work_directory(narrator) as directory:
+        with work_directory(narrator) as directory:
             async with running_suite(fleet, directory, lambda event: _report(narrator, event)) as nodes:
                 await _act(narrator, fleet, nodes)
                 narrator.stage("Stopping everything")
     narrator.say("all processes ended, all files removed")
-
-
-@contextlib.contextmanager
-def _work_directory(narrator: Narrator) -> Iterator[Path]:
-    """Make a directory for the suite; it is removed at the end, unless the demo fails: then its logs tell why."""
-    directory = Path(tempfile.mkdtemp(prefix="primacy-demo-"))
-    failed = False
-    try:
-        yield directory
-    except Exception:
-        failed = True
-        raise
-    finally:
-        if failed:
-            narrator.say("logs are in ", strong(str(directory / "data")))
-        else:
-            shutil.rmtree(directory)
+    narrator.say("to break servers yourself, with the web console: ", strong("make playground"))
 
 
 def _report(narrator: Narrator, event: dict[str, Any]) -> None:
@@ -101,21 +85,12 @@ async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...])
             await _write(writer)
         proof = await prove(fleet, writer, successor)
         await _conclude(narrator, suite, fleet, proof)
+        await _heal(narrator, suite, fleet)
 
 
 async def _require_strict_durability(narrator: Narrator, nodes: tuple[NodeAddress, ...], cluster_id: str) -> None:
     narrator.stage("Protecting every write: primacy policy set CLUSTER --durability strict")
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "services.ctl", "policy", "set", cluster_id, "--durability=strict", "--reason=demo"),
-        f"--nodes={','.join(map(str, nodes))}",
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output, _ = await process.communicate()
-    outcome = output.decode().strip().rpartition("\n")[2]
-    if process.returncode:
-        raise StoryFailed(outcome)
-    narrator.say(outcome)
+    narrator.say(await run_command(nodes, "policy", "set", cluster_id, *POLICY))
 
 
 async def _write(writer: Writer) -> None:
@@ -161,6 +136,20 @@ async def _conclude(narrator: Narrator, suite: Suite, fleet: Fleet, proof: Proof
     narrator.show(proof.lines())
     if not proof.holds:
         raise StoryFailed(proof.failure)
+
+
+async def _heal(narrator: Narrator, suite: Suite, fleet: Fleet) -> None:
+    """Start the former primary, and show the cluster when it is a replica."""
+    narrator.stage("Starting the former primary: it rejoins, or is rebuilt if it has an unacknowledged write")
+    supervisor = asyncio.create_task(keep_running(fleet.primary))
+    try:
+        summary = await healthy(suite, fleet)
+    finally:
+        supervisor.cancel()
+    recoveries = await list_recoveries(suite, recovery_pb2.ListRecoveriesRequest())
+    narrator.show(columns([recovery_cells(recovery)[1:4] for recovery in reversed(recoveries)]))
+    narrator.show(topology_lines(_snapshot(await opinions(suite))))
+    narrator.say(good("healed"), f": {summary}")
 
 
 def _snapshot(seen: list[NodeOpinion]) -> TopologySnapshot:

@@ -6,25 +6,69 @@ import asyncio
 import contextlib
 import json
 import os
-import sys
+import shutil
+import tempfile
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from demo.failure import StoryFailed
+from demo.narrator import Narrator
 from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import NodeAddress, parse_nodes
-from services.ctl.up.supervisor import dies_with
+from services.ctl.text import strong
+from services.ctl.up.supervisor import child_command
 from tests.support.lab import Fleet
 from tests.support.suite import free_base_port
 
 NODE_COUNT: Final = 3
+POLICY: Final = (
+    "--durability=strict",
+    "--rebuild-automatically",
+    "--block-period=1s",  # By default, a second failover within an hour waits for an operator.
+    "--reason=demo",
+)
+"""Options of `primacy policy set` with which a cluster heals without an operator."""
 _CRASHES_AT_MOST: Final = 3
 _START_TIMEOUT_S: Final = 120.0
 _STOP_TIMEOUT_S: Final = 20.0
 _SETTINGS_PREFIX: Final = "PRIMACY_"
+_LONGEST_EVENT_BYTES: Final = 1 << 24
 
 Report = Callable[[dict[str, Any]], None]
+
+
+@contextlib.contextmanager
+def work_directory(narrator: Narrator) -> Iterator[Path]:
+    """Create a directory for the suite. It is removed at the end, but kept for its logs after a failure."""
+    directory = Path(tempfile.mkdtemp(prefix="primacy-demo-"))
+    failed = False
+    try:
+        yield directory
+    except Exception:
+        failed = True
+        raise
+    finally:
+        if failed:
+            narrator.say("logs are in ", strong(str(directory / "data")))
+        else:
+            shutil.rmtree(directory)
+
+
+async def run_command(nodes: Sequence[NodeAddress], *arguments: str) -> str:
+    """Run a command of `primacy` and return its last line, or raise `StoryFailed` with that line."""
+    process = await asyncio.create_subprocess_exec(
+        *child_command("-m", "services.ctl", *arguments, f"--nodes={','.join(map(str, nodes))}"),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    output, _ = await process.communicate()
+    outcome = output.decode().strip().rpartition("\n")[2]
+    if process.returncode:
+        raise StoryFailed(outcome)
+    return outcome
 
 
 @contextlib.asynccontextmanager
@@ -71,11 +115,12 @@ async def _start(fleet: Fleet, directory: Path) -> asyncio.subprocess.Process:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(_SETTINGS_PREFIX)}
     environment["PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE"] = "true"  # Temporary files are in memory on many machines.
     return await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "services.ctl", "up", *arguments),
+        *child_command("-m", "services.ctl", "up", *arguments),
         env=environment,
+        stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         start_new_session=True,
-        preexec_fn=dies_with(os.getpid()),
+        limit=_LONGEST_EVENT_BYTES,
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ import yaml
 
 from services.analysis.settings import AnalysisSettings
 from services.consensus.settings import ConsensusSettings
+from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
@@ -51,7 +53,7 @@ def environment(service: dict[str, Any]) -> dict[str, str]:
 
 
 def test_there_are_three_nodes_of_five_services() -> None:
-    assert set(SUITE["services"]) == {f"{node}-{name}" for node in NODES for name in SETTINGS}
+    assert set(SUITE["services"]) == {"cli", "haproxy", *(f"{node}-{name}" for node in NODES for name in SETTINGS)}
 
 
 @pytest.mark.parametrize(("node", "name"), EVERY_SERVICE)
@@ -86,7 +88,7 @@ def test_services_of_a_node_are_wired_to_one_another(node: str, name: str) -> No
 @pytest.mark.parametrize("node", NODES)
 @pytest.mark.parametrize("name", ["analysis", "discovery"])
 def test_nodes_know_one_another(node: str, name: str) -> None:
-    peers = json.loads(environment(SUITE["services"][f"{node}-{name}"])[f"PRIMACY_{name.upper()}_PEERS"])
+    peers = environment(SUITE["services"][f"{node}-{name}"])[f"PRIMACY_{name.upper()}_PEERS"].split(",")
     assert peers == [f"{other}-{name}:{PORTS[name]}" for other in NODES if other != node]
 
 
@@ -104,8 +106,8 @@ def test_what_a_service_stores_outlives_its_container(node: str, name: str) -> N
 def test_no_two_services_share_a_volume_or_a_published_port() -> None:
     services = SUITE["services"].values()
     ports = [port.rpartition(":")[0] for service in services for port in service.get("ports", ())]
-    assert len(ports) == len(set(ports)) == 15
-    assert all(port.startswith("127.0.0.1:") for port in ports)
+    assert len(ports) == len(set(ports)) == 17
+    assert all(port.startswith("127.0.0.1:${PRIMACY_") for port in ports)
     volumes = [mount.split(":")[0] for service in services for mount in service.get("volumes", ())]
     assert len(volumes) == len(set(volumes))
 
@@ -132,20 +134,30 @@ def test_the_base_image_is_a_variable() -> None:
     assert re.search(r"^FROM \$\{?PYTHON_IMAGE\}?", dockerfile, re.MULTILINE)
 
 
-def test_the_staging_topology_is_a_primary_and_two_replicas() -> None:
+def test_every_staging_server_starts_read_only_with_an_id_of_its_own() -> None:
     assert set(SERVERS) == {"mysql1", "mysql2", "mysql3"}
-    assert [name for name, server in SERVERS.items() if "--read-only=1" in server["command"]] == ["mysql2", "mysql3"]
-    ids = [argument for server in SERVERS.values() for argument in server["command"] if "--server-id" in argument]
-    assert len(set(ids)) == 3
+    for name, server in SERVERS.items():
+        assert {"--read-only=ON", f"--server-id={name[-1]}"} <= set(server["command"].split())
 
 
 def test_the_staging_topology_only_adds_to_services_there_are() -> None:
-    assert set(TOPOLOGY["services"]) <= {*SERVERS, *SUITE["services"], "durability"}
+    assert set(TOPOLOGY["services"]) <= {*SERVERS, *SUITE["services"]}
     for node in NODES:
         seeds = environment(TOPOLOGY["services"][f"{node}-discovery"])["PRIMACY_DISCOVERY_SEEDS"]
-        hosts = [seed.partition(":")[0] for seed in json.loads(seeds)]
-        assert hosts
-        assert set(hosts) <= set(SERVERS)
+        assert seeds.split(",") == [f"{name}:3306" for name in SERVERS]
+
+
+def test_haproxy_has_the_configuration_that_the_command_prints() -> None:
+    gateways = Gateways(tuple(f"{node}-gateway:14056 resolvers containers" for node in NODES), 14059)
+    printed = configuration(
+        gateways, [RoutedCluster("staging", ())], "0.0.0.0:3306", "10s", Path("/tmp/primacy.routes")
+    )
+    assert printed.partition("\n")[2] in (ROOT / "compose" / "haproxy.cfg").read_text(encoding="utf-8")
+
+
+def test_every_variable_is_listed_in_the_env_file() -> None:
+    used = set(re.findall(r"\$\{(\w+)", json.dumps([SUITE, TOPOLOGY])))
+    assert used == set(re.findall(r"^#(\w+)=", (ROOT / ".env").read_text(encoding="utf-8"), re.MULTILINE))
 
 
 @pytest.mark.parametrize("name", ["mysql1", "mysql2", "mysql3"])
@@ -156,16 +168,16 @@ def test_a_staging_server_can_fail_over_by_gtid(name: str) -> None:
     assert f"{name}:/var/lib/mysql" in service["volumes"]
     assert name in TOPOLOGY["volumes"]
     needed = {"--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--log-replica-updates=ON", f"--report-host={name}"}
-    assert needed <= set(service["command"])
+    assert needed <= set(service["command"].split())
 
 
 def test_files_that_containers_mount_are_there() -> None:
-    for service in SERVERS.values():
-        for mount in service["volumes"]:
+    for service in (*SUITE["services"].values(), *TOPOLOGY["services"].values()):
+        for mount in service.get("volumes", ()):
             source = mount.split(":")[0]
             assert not source.startswith("./") or (ROOT / source).is_file()
     for secret in SUITE["secrets"].values():
-        assert (ROOT / secret["file"]).is_file()
+        assert (ROOT / secret["file"].partition(":-")[2].removesuffix("}")).is_file()
 
 
 def test_no_service_gets_a_password_in_its_environment() -> None:

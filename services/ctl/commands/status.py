@@ -27,7 +27,14 @@ from services.ctl.nodes import NodeAddress, Service
 from services.ctl.output import OutputFormat, all_pages, json_line
 from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
 from services.ctl.text import enum_code
-from services.ctl.views.status import NodeStatus, health_lines, ignored_endpoints, nodes_lines, verdict_of
+from services.ctl.views.status import (
+    NodeStatus,
+    health_lines,
+    ignored_endpoints,
+    nodes_lines,
+    unlisted_nodes_lines,
+    verdict_of,
+)
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.values import parse_host_port
 
@@ -80,7 +87,7 @@ async def status(
     if full:
         nodes = await asyncio.gather(*(node_status(suite, node) for node in await known_nodes(suite)))
         value |= {"nodes": [_json(node) for node in nodes], "ignored": ignored_endpoints(nodes)}
-        lines += nodes_lines(nodes)
+        lines += [*nodes_lines(nodes), *unlisted_nodes_lines(nodes)]
     session.show(lambda: lines, value)
     return Exit.OK if verdict == pb.VERDICT_HEALTHY else failure
 

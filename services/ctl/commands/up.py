@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import os
 import signal
@@ -10,10 +11,13 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
+from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.arguments import parse_instance
-from services.ctl.failure import Exit
-from services.ctl.nodes import DEFAULT_BASE_PORT, LAST_OFFSET
+from services.ctl.client import RECOVERY, Suite, load_ctl_settings
+from services.ctl.commands.recoveries import ended
+from services.ctl.failure import CtlError, Exit
+from services.ctl.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, Service
 from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
 from services.ctl.text import good, line, strong
@@ -29,6 +33,7 @@ from services.ctl.up.layout import (
     suite_processes,
 )
 from services.ctl.up.supervisor import Event, Supervisor, event_json, event_line
+from services.ctl.views.recoveries import recoveries_lines
 
 
 class Policy(enum.StrEnum):
@@ -38,6 +43,9 @@ class Policy(enum.StrEnum):
     OBSERVE = "observe"
 
 
+_CALL_TIMEOUT_S = 5.0
+_POLL_S = 1.0
+_RECENT_RECOVERIES = 20
 _MOST_NODES = 7
 _LAST_BASE_PORT = 65535 - LAST_OFFSET - PORT_STEP * (_MOST_NODES - 1)
 
@@ -75,10 +83,10 @@ def up(
 ) -> None:
     """Run a node on this machine, or several: --nodes 3.
 
-    A node consists of all five services, with SQLite stores; nothing else needs to be installed. Restarts services that
-    crash, writes their logs to the data directory, and stops everything on Ctrl-C. Other settings of the services are
-    taken from the environment (PRIMACY_DISCOVERY_POLL=1s); a port for metrics applies to the first node, like
-    --base-port.
+    A node consists of all five services, with SQLite stores; nothing else needs to be installed. Prints the address
+    of the web console, and a line for each recovery. Restarts services that crash, writes their logs to the data
+    directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
+    (PRIMACY_DISCOVERY_POLL=1s); a port for metrics applies to the first node, like --base-port.
     """
     options = SuiteOptions(
         data=(data or default_data()).expanduser().absolute(),
@@ -111,20 +119,45 @@ async def _supervise(options: SuiteOptions, output: OutputFormat) -> bool:
     def report(event: Event) -> None:
         show(output, [event_line(event)], event_json(event))
 
+    suite = Suite(nodes_of(options), _CALL_TIMEOUT_S, load_ctl_settings())
     supervisor = Supervisor(suite_processes(options), report)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, supervisor.stop)
-    greeting = asyncio.create_task(_print_when_ready(supervisor, options, output))
+    printing = asyncio.create_task(_print_progress(supervisor, suite, output))
     try:
         return await supervisor.run()
     finally:
-        greeting.cancel()
+        printing.cancel()
+        await asyncio.wait([printing])
         show(output, [line("stopped")], {"event": "stopped"})
 
 
-async def _print_when_ready(supervisor: Supervisor, options: SuiteOptions, output: OutputFormat) -> None:
+async def _print_progress(supervisor: Supervisor, suite: Suite, output: OutputFormat) -> None:
+    """Print how to use the nodes once they listen, then each recovery when it has ended; runs until cancelled."""
+    request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES)
+    request.since_time.GetCurrentTime()
     await supervisor.all_listen()
-    where = ",".join(str(node) for node in nodes_of(options))
-    words = line(good("all listen"), "; try: ", strong(f"primacy status --nodes {where}"), "; Ctrl-C stops")
-    show(output, [words], {"event": "ready", "nodes": where})
+    _print_ready(suite, output)
+    listing = RECOVERY.call(lambda stub: stub.ListRecoveries, request)
+    printed_ids: set[str] = set()
+    async with suite:
+        while True:
+            with contextlib.suppress(CtlError):  # The supervisor reports a service that is down.
+                for recovery in reversed((await suite.first(listing, suite.nodes)).recoveries):
+                    if ended(recovery) and recovery.recovery_id not in printed_ids:
+                        printed_ids.add(recovery.recovery_id)
+                        show(output, recoveries_lines([recovery]), {"event": "recovery", "recovery": recovery})
+            await asyncio.sleep(_POLL_S)
+
+
+def _print_ready(suite: Suite, output: OutputFormat) -> None:
+    nodes = ",".join(map(str, suite.nodes))
+    scheme = "https" if suite.settings is not None and suite.settings.tls_enabled else "http"
+    console = f"{scheme}://{suite.nodes[0].endpoint(Service.GATEWAY)}/"
+    lines = [
+        line(good("all services listen"), "; Ctrl-C stops them"),
+        line("web console:  ", strong(console)),
+        line("command line: ", strong(f"primacy status --nodes {nodes}")),
+    ]
+    show(output, lines, {"event": "ready", "nodes": nodes, "console": console})

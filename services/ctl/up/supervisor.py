@@ -10,10 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import enum
 import os
-import signal
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -26,27 +24,22 @@ from services.ctl.up.layout import ProcessSpec
 from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.values import EXIT_CONFIG
 
-_PR_SET_PDEATHSIG: Final = 1
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+_END_WITH_PARENT: Final = """\
+import ctypes, os, sys
+ctypes.CDLL(None).prctl(1, 15)  # PR_SET_PDEATHSIG, SIGTERM
+if os.getppid() == int(sys.argv[1]):  # Otherwise the parent has ended already.
+    os.execv(sys.argv[2], sys.argv[2:])
+"""
 _LOG_KEPT_BYTES: Final = 16 * 1024 * 1024
 """A larger log is renamed (`.1`) when its process starts."""
 _TAIL_BYTES: Final = 4096
 _LINE_LENGTH: Final = 300
 
 
-def dies_with(parent: int) -> Callable[[], None]:
-    """Return a function that the child calls before its program starts: the kernel then kills it with its parent.
-
-    Args:
-        parent: Process id of the parent, to detect that the parent ended before the request took effect.
-    """
-
-    def ask_kernel() -> None:
-        _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-        if os.getppid() != parent:
-            os._exit(1)
-
-    return ask_kernel
+def child_command(*arguments: str) -> tuple[str, ...]:
+    """Return a command line that runs Python with arguments, and gets SIGTERM when this process ends."""
+    # `preexec_fn` would fork this interpreter, which is unsafe while gRPC has threads.
+    return (*PYTHON, "-S", "-c", _END_WITH_PARENT, str(os.getpid()), *PYTHON, *arguments)
 
 
 async def start(spec: ProcessSpec) -> asyncio.subprocess.Process:
@@ -55,14 +48,12 @@ async def start(spec: ProcessSpec) -> asyncio.subprocess.Process:
     _rotate_log(spec.log_file)
     with spec.log_file.open("ab") as log:
         return await asyncio.create_subprocess_exec(
-            *PYTHON,
-            *spec.program,
+            *child_command(*spec.program),
             env={**os.environ, **spec.environment},
             stdin=asyncio.subprocess.DEVNULL,
             stdout=log,
             stderr=log,
             start_new_session=True,
-            preexec_fn=dies_with(os.getpid()),
         )
 
 

@@ -171,6 +171,14 @@ def nodes_lines(nodes: Sequence[NodeStatus]) -> list[Line]:
     return [*table, *_problem_lines(nodes), *_behind_lines(nodes), *_ignored_lines(ignored_endpoints(nodes))]
 
 
+def unlisted_nodes_lines(nodes: Sequence[NodeStatus]) -> list[Line]:
+    """Return a warning if the group has further members, whose addresses cannot be derived, as in containers."""
+    member_count = max((len(node.group.members) for node in nodes if node.group is not None), default=0)
+    if member_count <= len(nodes):
+        return []
+    return [line(warn(f"the group has {member_count} nodes"), ": to see all, name them in --nodes or PRIMACY_NODES")]
+
+
 def _cells(status: NodeStatus) -> Sequence[Cell]:
     if status.group is None:
         return (strong(status.node), bad("unreachable"), line(dim(status.error), "  ", *_health(status.health)))

@@ -70,6 +70,7 @@ async def test_node_comes_up_heals_and_stops_leaving_nothing(tmp_path: Path) -> 
         assert await asyncio.wait_for(node.process.wait(), 30) == 0
 
     assert [event["service"] for event in node.said("crashed")] == ["analysis"]
+    assert node.said("ready")[0]["console"] == f"http://127.0.0.1:{base_port + 5}/"
     assert node.events[-1] == {"event": "stopped"}
     assert not [event for event in node.said("listening") if exists(event["pid"])]
 

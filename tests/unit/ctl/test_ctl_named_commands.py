@@ -86,3 +86,10 @@ def test_commands_in_pages_exist_with_their_options() -> None:
 )
 def test_wrong_commands_are_noticed(text: str) -> None:
     assert problem_of(text, complete=True)
+
+
+def test_commands_of_the_staging_setup_can_be_run() -> None:
+    script = (ROOT / "compose" / "setup.sh").read_text(encoding="utf-8")
+    commands = re.findall(r"^ *(?:retry |until )?primacy ([^\n|]+)", script, re.MULTILINE)
+    assert "status" in commands
+    assert {command: problem for command in commands if (problem := problem_of(command, complete=True))} == {}

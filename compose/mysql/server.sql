@@ -1,8 +1,9 @@
--- Accounts and schema of the staging topology. Not logged: every server starts with the same, and no replica with errant
--- transactions; what the image itself logged before is reset.
+-- Accounts, schema and settings of every staging server. Not logged: every server starts with the same, and no replica
+-- with errant transactions; what the image itself logged before is reset.
 SET sql_log_bin = 0;
 CREATE USER primacy@'%' IDENTIFIED BY 'staging-only';
 GRANT SELECT, PROCESS, REPLICATION CLIENT, REPLICATION SLAVE, EVENT, RELOAD, REPLICATION_SLAVE_ADMIN, SYSTEM_VARIABLES_ADMIN, CONNECTION_ADMIN, SYSTEM_USER, PERSIST_RO_VARIABLES_ADMIN ON *.* TO 'primacy'@'%';
+GRANT CLONE_ADMIN, BACKUP_ADMIN ON *.* TO primacy;
 -- Discovery connects to whatever a server names: its account can only read.
 CREATE USER primacy_reader@'%' IDENTIFIED BY 'staging-only';
 GRANT SELECT, PROCESS, REPLICATION CLIENT, REPLICATION SLAVE, EVENT ON *.* TO 'primacy_reader'@'%';
@@ -12,8 +13,13 @@ CREATE USER app@'%' IDENTIFIED BY 'staging-only';
 GRANT ALL ON app.* TO app@'%';
 INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so';
 INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so';
+INSTALL PLUGIN clone SONAME 'mysql_clone.so';
 CREATE DATABASE app;
 CREATE TABLE app.writes (id BIGINT PRIMARY KEY AUTO_INCREMENT, at TIMESTAMP(3) DEFAULT CURRENT_TIMESTAMP(3));
 SET @reset = IF(@@log_bin, 'RESET BINARY LOGS AND GTIDS', 'DO 0');
 PREPARE reset_gtids FROM @reset;
 EXECUTE reset_gtids;
+-- Every server starts read-only, and primacy makes the primary writable. As an option of mysqld, super_read_only would
+-- also stop the initialization of the image.
+SET PERSIST_ONLY read_only = ON;
+SET PERSIST_ONLY super_read_only = ON;

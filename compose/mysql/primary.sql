@@ -1,2 +1,0 @@
--- The first primary needs nothing more.
-DO 0;
