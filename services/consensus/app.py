@@ -21,7 +21,7 @@ from services.consensus.core.raft.model import NO_MEMBER, RaftMember, RaftRole
 from services.consensus.core.raft.status import LocalConditions, Unreached
 from services.consensus.core.state.commands import Command
 from services.consensus.core.state.directory import PublishedPrimary
-from services.consensus.core.state.group import MAX_GROUP_VERSION, GroupSettings
+from services.consensus.core.state.group import MAX_GROUP_VERSION
 from services.consensus.core.state.machine import Result, begins_work, runs_step
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
@@ -60,7 +60,6 @@ class ConsensusApp:
         self,
         loop: MemberLoop,
         identity: MemberIdentity,
-        timing: GroupSettings,
         *,
         commit_s: float,
         max_group_version: int = MAX_GROUP_VERSION,
@@ -70,7 +69,6 @@ class ConsensusApp:
         """Create the app of a running member.
 
         Args:
-            timing: Timers from the settings, used until the group has agreed on others.
             commit_s: Longest wait for a commit.
             read_index: Requests the index of a linearizable read from the leader, with a timeout in seconds; raises
                 `NoLeader`. None: only the leader can serve such reads.
@@ -82,7 +80,6 @@ class ConsensusApp:
         self.max_group_version = max_group_version
         self.outcomes: Counter[str] = Counter()
         self.answered: tuple[Callable[[Command, int, str], None], ...] = ()
-        self._own_timing = timing
         self._remote_read_index = read_index
         self._unreached = unreached
         self.ended = ChangeSignal()
@@ -104,17 +101,13 @@ class ConsensusApp:
         """Whether this member leads, with a lease or not."""
         return self.loop.view.leadership.role is RaftRole.LEADER
 
-    def timing(self) -> GroupSettings:
-        """Return the timers in use."""
-        return self.loop.machine.group.settings or self._own_timing
-
     def known_group_version(self) -> int:
         """Return the newest known group version: the applied one, or one that a refusing member has reported."""
         return max(self.loop.machine.group.version, *(peer.group_version for peer in self._unreached().values()), 0)
 
     def local_conditions(self) -> LocalConditions:
         """Return what the warnings check in addition to the status of the core."""
-        timing = self.timing()
+        timing = self.loop.timers
         return LocalConditions(timing.election_min, timing.clock_drift_ppm, self._unreached(), self.loop.ahead_ms)
 
     # Writes.

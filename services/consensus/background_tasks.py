@@ -143,7 +143,7 @@ class BackgroundTasks:
     async def _hand_over(self) -> None:
         machine, status = self._loop.machine, self._loop.status()
         busy = self._app.leads and any(recovery.is_open for recovery in machine.journal.all())
-        election_min = self._app.timing().election_min
+        election_min = self._loop.timers.election_min
         handover = self._transfer_policy.decide(status, self._loop.read_clock(), election_min=election_min, busy=busy)
         if handover is not None:
             log.info("consensus.transfer_started", extra={"reason": handover.reason.value, "member": handover.target})

@@ -1,4 +1,4 @@
-"""What operators change about the group: its members, the leader, timers, and the group version.
+"""What operators change about the group: its members, the leader, and the group version.
 
 Every change is idempotent: if the group is already in the requested state, its current configuration is returned.
 Temporary obstacles, such as a new leader or another uncommitted change, are waited out.
@@ -8,21 +8,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import astuple, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from services.consensus.app import ConsensusApp
-from services.consensus.core.errors import ChangeBlocked, InvalidSettings, TransferRefused, VersionNotSupported
+from services.consensus.core.errors import ChangeBlocked, TransferRefused, VersionNotSupported
 from services.consensus.core.raft.events import AddLearner, MemberChange, PromoteMember, RemoveMember, UpdateMember
 from services.consensus.core.raft.membership import changed
 from services.consensus.core.raft.model import NO_MEMBER, Configuration, MemberKind, RaftMember
 from services.consensus.core.raft.outputs import ChangeBlocker, TransferOutcome
 from services.consensus.core.raft.status import configuration_warnings
 from services.consensus.core.raft.transfer import transfer_targets
-from services.consensus.core.state.commands import BeginReplacement, CancelReplacement, Origin, RaiseGroupVersion
-from services.consensus.core.state.commands import SetGroupSettings as SetSettings
+from services.consensus.core.state.commands import BeginReplacement, CancelReplacement, RaiseGroupVersion
 from services.consensus.core.state.group import (
-    GroupSettings,
     MemberReplacement,
     ReplacementState,
     encode_member,
@@ -130,7 +128,7 @@ class GroupChanges:
         """Return the member that a transfer would select now."""
         status, now = self._app.loop.status(), self._app.loop.read_clock()
         fit = transfer_targets(
-            status.peers, status.configuration, status.last_index, now - self._app.timing().election_min
+            status.peers, status.configuration, status.last_index, now - self._app.loop.timers.election_min
         )
         ids = [peer.member_id for peer in fit]
         if target != NO_MEMBER and target not in ids:
@@ -191,31 +189,13 @@ def _same_place(known: RaftMember, asked: RaftMember) -> bool:
 
 
 class GroupAdministration:
-    """The use cases of the leader for timers, the group version, and replacements of members."""
+    """The use cases of the leader for the group version and replacements of members."""
 
     def __init__(self, app: ConsensusApp, changes: GroupChanges, spoken: Callable[[], Mapping[int, int]]) -> None:
         """Create the use cases; `spoken` returns the newest group version of each member, this one included."""
         self._app = app
         self._changes = changes
         self._spoken = spoken
-
-    def settings(self) -> tuple[GroupSettings, int]:
-        """Return the timers in use and the log index that set them; 0 = they come from the settings of this member."""
-        return self._app.timing(), self._app.loop.machine.group.settings_index
-
-    async def set_settings(
-        self, request_id: str, wanted: GroupSettings, *, validate_only: bool
-    ) -> tuple[GroupSettings, int]:
-        """Change timers for all members, or raise `InvalidSettings`; a value of 0 leaves one unchanged."""
-        self._app.require_leader()
-        present = self.settings()[0]
-        merged = GroupSettings(*(new or old for new, old in zip(astuple(wanted), astuple(present), strict=True)))
-        if problem := merged.problem() or merged.timing_problem():
-            raise InvalidSettings(problem)
-        if validate_only:
-            return merged, 0
-        agreed = await self._app.ask(GroupSettings, SetSettings(Origin(request_id), *astuple(merged)))
-        return agreed, self._app.loop.machine.group.settings_index
 
     async def raise_version(self, version: int, *, validate_only: bool) -> int:
         """Activate a newer group version, 0 = the newest that every voter supports, or raise `VersionNotSupported`."""

@@ -12,7 +12,6 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import Context
-from dataclasses import astuple
 from typing import Final
 
 from services.consensus.applier import Applier
@@ -25,7 +24,6 @@ from services.consensus.core.raft.events import (
     Received,
     StoreHealthChanged,
     Tick,
-    TimingChanged,
 )
 from services.consensus.core.raft.log import DEFAULT_RETENTION, Retention, compaction_target
 from services.consensus.core.raft.messages import Heartbeat, Message
@@ -89,7 +87,6 @@ class MemberLoop(MemberRequests):
         """
         super().__init__(core, clock, wall_clock)
         self.watch = watch
-        self._timing_index = 0
         self._tick_ns = tick_ns
         self._halt = halt
         self._observers = observers
@@ -121,7 +118,6 @@ class MemberLoop(MemberRequests):
         self._writer = writer
         self._transport = transport
         self._sending.start(transport)
-        self._retime()
         self._loop.call_later(COMPACT_S, self._compact)
         self._schedule_tick(self._tick_ns)
 
@@ -188,7 +184,7 @@ class MemberLoop(MemberRequests):
 
     @property
     def timers(self) -> CoreSettings:
-        """Settings of the core, with the timers that the group has agreed on."""
+        """Settings of the core, which include its timers."""
         return self._core.settings
 
     def read_clock(self) -> int:
@@ -360,7 +356,6 @@ class MemberLoop(MemberRequests):
         if machine is None:
             return
         self._applying.replace(machine)
-        self._retime()
         log.info("consensus.snapshot_installed", extra={"log_index": machine.mark.applied_index})
         self._put(Applied(machine.mark.applied_index))
         self.applied.fire()
@@ -393,7 +388,6 @@ class MemberLoop(MemberRequests):
         self._flush_in(WAIT_NS)
         if self._reads or not effects.only_commands:
             self._schedule()  # Otherwise the core is notified with the next event, because nothing waits for it.
-        self._retime()
         self.applied.fire()
         if effects.leases_changed:
             self.view.lease_changed.fire()
@@ -407,14 +401,6 @@ class MemberLoop(MemberRequests):
         index = compaction_target(self._core.status(), self._sending.in_transit, self._retention, now)
         if index is not None:
             self._put(Compacted(index))
-
-    def _retime(self) -> None:
-        """Apply the timers that the group has agreed on, as of the applied index."""
-        group = self.machine.group
-        if group.settings is None or group.settings_index == self._timing_index:
-            return
-        self._timing_index = group.settings_index
-        self._put(TimingChanged(*astuple(group.settings)))
 
     def _flush_in(self, delay_ns: int) -> None:
         if not self._flush_set:

@@ -1,13 +1,13 @@
-"""Lets a member whose store cannot be trusted rejoin automatically, with an empty store and under a new id.
+"""Lets a member whose store cannot be trusted rejoin at an operator's request, with an empty store and a new id.
 
-    quarantined --the rest of the group stays healthy--> store set aside, process restarts under a new id
+    quarantined --a request, while the other voters are healthy--> store set aside, process restarts under a new id
     restarted --the old id is still a member--> it is removed --> the new id is added --> a learner like any other
 
 Every step can be repeated, and the store alone shows the progress: a store whose id differs from the one in the
 settings, and that has not joined a group yet, is in the second line. Until it has joined, the member calls the API of
 the others like any client. Giving up the old store loses nothing more, because a quarantined member neither votes nor
 acknowledges. If an operator has removed the member, it stays out: it only rejoins while the group still has a member of
-its name. A setting decides whether a store is given up automatically; a rejoin that has started is always completed.
+its name.
 """
 
 from __future__ import annotations
@@ -46,9 +46,6 @@ log = logging.getLogger(__name__)
 
 ROUND_S: Final = 1.0
 """Interval between checks of the group."""
-STEADY_ROUNDS: Final = 5
-"""Consecutive checks in which all other members must be healthy before the store is given up. One is not enough: a
-leader needs time to notice that a member has died."""
 
 
 class GroupNotReached(Exception):
@@ -95,7 +92,7 @@ def rejoin_blocker(group: GroupSeen, member_id: int, name: str) -> str:
 
 
 class Rejoin:
-    """Runs in the background of a member, until cancelled."""
+    """Starts a rejoin on request, and completes it after the restart."""
 
     def __init__(
         self,
@@ -105,7 +102,6 @@ class Rejoin:
         listed: Configuration,
         replace_store: Callable[[str], None],
         *,
-        automatic: bool,
         store_replaced: bool,
     ) -> None:
         """Create the task.
@@ -114,7 +110,6 @@ class Rejoin:
             myself: This member according to its settings, under its current id.
             listed: Members in the settings; asked in addition to those in the store.
             replace_store: Stops this member and starts it again with an empty store; takes the reason.
-            automatic: Give up an untrusted store without an operator's request.
             store_replaced: The store is an empty one that replaced an untrusted one.
         """
         self._loop = loop
@@ -122,10 +117,8 @@ class Rejoin:
         self._myself = myself
         self._listed = listed
         self._replace_store = replace_store
-        self._automatic = automatic
         self._store_replaced = store_replaced
         self._reported = ""
-        self._steady = 0
 
     async def ask(self, *, force: bool, validate_only: bool) -> str:
         """Start a rejoin at an operator's request; return why the store cannot be trusted.
@@ -151,21 +144,14 @@ class Rejoin:
         return why
 
     async def run(self) -> None:
-        """Check the member periodically, and let it rejoin when necessary."""
-        while self._automatic or self._store_replaced:
+        """Enter the group if the store was replaced; runs until cancelled in that case."""
+        while self._store_replaced:
             try:
-                await self._round()
+                if not self._problem() and self._loop.view.configuration == NO_MEMBERS:
+                    await self._enter()
             except GroupNotReached as error:
-                self._steady = 0
                 self._report(str(error))
             await asyncio.sleep(ROUND_S)
-
-    async def _round(self) -> None:
-        problem = self._problem()
-        if problem and self._automatic:
-            await self._leave(problem)
-        elif not problem and self._store_replaced and self._loop.view.configuration == NO_MEMBERS:
-            await self._enter()
 
     def _problem(self) -> str:
         """Return why this member cannot take part with its current store; empty = it can."""
@@ -179,14 +165,6 @@ class Rejoin:
             return rejoin_blocker(await self._fetch_group(), self._myself.member_id, self._myself.name)
         except GroupNotReached as error:
             return str(error)
-
-    async def _leave(self, why: str) -> None:
-        blocker = rejoin_blocker(await self._fetch_group(), self._myself.member_id, self._myself.name)
-        self._report(blocker)
-        self._steady = 0 if blocker else self._steady + 1
-        if self._steady >= STEADY_ROUNDS:
-            log.warning("consensus.rejoin_started", extra={"problem": why, "member": self._myself.member_id})
-            self._replace_store(why)
 
     async def _enter(self) -> None:
         group = await self._fetch_group()
@@ -212,7 +190,7 @@ class Rejoin:
 
     def _report(self, why_not: str) -> None:
         """Log once why the member cannot rejoin."""
-        if why_not and why_not != self._reported:
+        if why_not != self._reported:
             log.warning("consensus.rejoin_blocked", extra={"problem": why_not})
         self._reported = why_not
 

@@ -133,7 +133,6 @@ class Node:
         self.app = ConsensusApp(
             self.loop,
             MemberIdentity(member.member_id, member.name, stored.server_uuid),
-            settings.timing(),
             commit_s=settings.commit_timeout.total_seconds(),
             max_group_version=settings.max_group_version,
             read_index=forwarder.read_index,
@@ -151,7 +150,6 @@ class Node:
             replace(described, member_id=member.member_id),
             listed,
             self._replace_store,
-            automatic=settings.auto_rejoin,
             store_replaced=bool(stored.listed_id),
         )
         self._api = ApiServer(

@@ -20,7 +20,6 @@ from primacy.consensus.v1 import (
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from primacy.consensus.v1.state_pb2 import AddAuditRecordsRequest
 
-from services.consensus.api import convert_group
 from services.consensus.api.group_server import GroupServicer
 from services.consensus.api.journal_server import AuditServicer, JournalServicer
 from services.consensus.api.lease_server import LeaseServicer
@@ -42,13 +41,10 @@ from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.status import COMMON_ERRORS, ErrorRule, ErrorTable
 
 _REGISTRY: Final = "/primacy.consensus.v1.RegistryService/"
-_SET_GROUP_SETTINGS: Final = "/primacy.consensus.v1.GroupService/SetGroupSettings"
 
 
 def replaced_by(app: ConsensusApp, method: str, request: Message) -> Message | None:
     """Return what a call would replace or delete, None = nothing; may raise `InvalidField`."""
-    if method == _SET_GROUP_SETTINGS:
-        return convert_group.settings_to_proto(app.timing())
     return replaced_item(app, method.removeprefix(_REGISTRY), request) if method.startswith(_REGISTRY) else None
 
 
@@ -97,7 +93,6 @@ ERRORS: Final[ErrorTable] = {
     errors.TransferRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "TRANSFER_REFUSED"),
     errors.RejoinRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "REJOIN_REFUSED"),
     errors.ReplacementUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "REPLACEMENT_UNKNOWN"),
-    errors.InvalidSettings: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "INVALID_SETTINGS"),
     errors.VersionNotSupported: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "VERSION_NOT_SUPPORTED"),
     StoreForgotten: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "STORE_FORGOTTEN"),
     PeerRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "PEER_REFUSED"),

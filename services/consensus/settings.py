@@ -19,7 +19,7 @@ from services.consensus.core.raft.model import (
     RaftMember,
     configuration_of,
 )
-from services.consensus.core.state.group import FIRST_GROUP_VERSION, MAX_GROUP_VERSION, GroupSettings
+from services.consensus.core.state.group import FIRST_GROUP_VERSION, MAX_GROUP_VERSION
 from services.shared.runtime.settings import Duration, HostPort, ServiceSettings, Size
 
 _GROUPS: Final = uuid.UUID("6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11")
@@ -95,8 +95,8 @@ class ConsensusSettings(ServiceSettings):
     profile: Literal["lan", "wan"] = "lan"
     """`wan`: default timers for members in distant data centres: heartbeat 200 ms, election 1.2 s to 2.4 s."""
     heartbeat: Duration = timedelta(milliseconds=60)
-    """Interval of the leader's heartbeats; at most a quarter of `election_min`. A setting of the group, as are the
-    next three: the value here is used until one is set with `primacy consensus settings`."""
+    """Interval of the leader's heartbeats; at most a quarter of `election_min`. Use the same value on all members, as
+    for the next three."""
     election_min: Duration = timedelta(milliseconds=300)
     """Shortest time without a leader before a member campaigns; at least ten round trips between members."""
     election_max: Duration = timedelta(milliseconds=600)
@@ -150,9 +150,6 @@ class ConsensusSettings(ServiceSettings):
     max_group_version: int = Field(default=MAX_GROUP_VERSION, ge=FIRST_GROUP_VERSION)
     """Newest group version that this member claims to support. Only for tests of upgrades: it does not change the
     behaviour."""
-    auto_rejoin: bool = False
-    """Rejoin automatically with an empty store and a new id when this member's store can no longer be trusted and
-    the rest of the group is healthy; the old store is set aside. Otherwise an operator must replace the member."""
     trace_file: Path | None = None
     """Append the inputs and outputs of the core to this file, for the offline check of the invariants. Only for
     tests: the file keeps growing."""
@@ -262,11 +259,6 @@ class ConsensusSettings(ServiceSettings):
     def retention(self) -> Retention:
         """Return the limits of the log's length (N1)."""
         return Retention(self.snapshot_entries, trailing_entries=self.trailing_entries, max_log=self.max_log)
-
-    def timing(self) -> GroupSettings:
-        """Return the timers that apply until the group agrees on others."""
-        core = self.core()
-        return GroupSettings(core.heartbeat, core.election_min, core.election_max, core.clock_drift_ppm)
 
 
 def nanoseconds(span: timedelta) -> int:

@@ -17,13 +17,11 @@ from services.consensus.core.state.commands import (
     RaiseGroupVersion,
     RecordSteps,
     RegisterRecovery,
-    SetGroupSettings,
     StepWrite,
 )
 from services.consensus.core.state.group import encode_member
 from tests.support import registry_commands as registry
 
-MS: Final = 1_000_000
 DB1: Final = "db1.example:3306"
 LONG: Final = "ü" * 255
 
@@ -46,7 +44,7 @@ HISTORY: Final[tuple[Command, ...]] = (
     registry.set_setting(origin(10), "recoveries", "off"),
     registry.set_setting(origin(11), "name", "x"),
     registry.set_setting(origin(12), "name", "y"),
-    SetGroupSettings(origin(13), 60 * MS, 300 * MS, 600 * MS, 10_000),
+    registry.set_setting(origin(13), "name", "z"),
     RaiseGroupVersion(2),
     GrantLease("recovery", 1, "s1"),
     RegisterRecovery("r1", 16, "c1", DB1, b"\x00", 0),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import uuid
 from collections.abc import Collection, Iterator
 from dataclasses import replace
-from datetime import timedelta
 from typing import Any, Final
 
 from google.protobuf import duration_pb2
@@ -13,13 +12,13 @@ from msgspec import structs
 from primacy.consensus.v1 import consensus_pb2 as pb
 
 from services.consensus.api import convert
-from services.consensus.api.convert import duration_from_request, nanoseconds_to_proto, text_from_request
+from services.consensus.api.convert import text_from_request
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft import status
 from services.consensus.core.raft.model import DEFAULT_PREFERENCE, Configuration, MemberKind, RaftMember, RaftRole
 from services.consensus.core.raft.outputs import CoreStatus, PeerProgress
 from services.consensus.core.raft.status import MemberBlocker
-from services.consensus.core.state.group import GroupSettings, MemberReplacement
+from services.consensus.core.state.group import MemberReplacement
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.mapping import enum_mapping, mapping
 from services.shared.runtime.values import parse_host_port
@@ -39,25 +38,6 @@ def leader_to_proto(leader: RaftMember | None) -> pb.Member | None:
 
 def members_to_proto(configuration: Configuration) -> list[pb.Member]:
     return list(map(member_to_proto, configuration.members))
-
-
-def settings_to_proto(settings: GroupSettings) -> pb.GroupSettings:
-    """Return the settings that all members share."""
-    return pb.GroupSettings(
-        heartbeat=nanoseconds_to_proto(settings.heartbeat),
-        election_min=nanoseconds_to_proto(settings.election_min),
-        election_max=nanoseconds_to_proto(settings.election_max),
-        clock_drift_ppm=settings.clock_drift_ppm,
-    )
-
-
-def settings_from_request(settings: pb.GroupSettings) -> GroupSettings:
-    """Return the requested settings; 0 = unchanged. Whether the combination is valid is not checked here."""
-    heartbeat, election_min, election_max = (
-        duration_from_request(getattr(settings, name), f"settings.{name}") // timedelta(microseconds=1) * 1_000
-        for name in ("heartbeat", "election_min", "election_max")
-    )
-    return GroupSettings(heartbeat, election_min, election_max, settings.clock_drift_ppm)
 
 
 def new_member_from_request(member: pb.Member, field: str, request_id: str) -> RaftMember:

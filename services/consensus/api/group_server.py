@@ -20,7 +20,7 @@ from services.consensus.member_rejoin import Rejoin
 
 
 class GroupServicer(pb_grpc.GroupServiceServicer):
-    """Membership, settings and leadership of the Raft group."""
+    """Membership, version and leadership of the Raft group."""
 
     def __init__(
         self,
@@ -107,18 +107,6 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         replacement_id = uuid_from_request(request.replacement_id, "replacement_id")
         replacement = await self._administration.cancel_replacement(replacement_id)
         return pb.CancelReplacementResponse(replacement=convert.replacement_to_proto(replacement))
-
-    async def GetGroupSettings(self, request: pb.GetGroupSettingsRequest, context: Any) -> pb.GetGroupSettingsResponse:
-        settings, log_index = self._administration.settings()
-        return pb.GetGroupSettingsResponse(settings=convert.settings_to_proto(settings), log_index=log_index)
-
-    async def SetGroupSettings(self, request: pb.SetGroupSettingsRequest, context: Any) -> pb.SetGroupSettingsResponse:
-        settings, log_index = await self._administration.set_settings(
-            uuid_from_request(request.request_id, "request_id"),
-            convert.settings_from_request(request.settings),
-            validate_only=request.validate_only,
-        )
-        return pb.SetGroupSettingsResponse(settings=convert.settings_to_proto(settings), log_index=log_index)
 
     async def RaiseGroupVersion(
         self, request: pb.RaiseGroupVersionRequest, context: Any

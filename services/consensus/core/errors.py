@@ -314,16 +314,6 @@ class ReplacementUnknown(DomainError):
 
 
 @dataclass
-class InvalidSettings(DomainError):
-    """The combination of settings is invalid."""
-
-    problem: str
-
-    def __str__(self) -> str:
-        return f"invalid combination of settings: {self.problem}"
-
-
-@dataclass
 class VersionNotSupported(DomainError):
     """The group version cannot be activated; `newest` is the newest that every voter is known to support."""
 

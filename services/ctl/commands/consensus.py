@@ -1,4 +1,4 @@
-"""`primacy consensus`: the Raft group, its members, leader and common settings, and the store of one member.
+"""`primacy consensus`: the Raft group, its members and leader, and the store of one member.
 
 The commands for a store start `python -m services.consensus.rescue`, which does the work.
 """
@@ -38,7 +38,6 @@ from services.ctl.views.consensus import (
     leads_line,
     member_lines,
     replacement_lines,
-    settings_lines,
 )
 from services.shared.runtime.clock import utc_now
 
@@ -351,42 +350,6 @@ async def transfer(
     )
     done = await session.suite.leader(GROUP.call(lambda stub: stub.TransferLeadership, request))
     session.show(lambda: [leads_line(done.leader, done.term, plan)], done)
-
-
-@command(consensus, timeout="10s")
-async def settings(
-    options: RequestOptions,
-    session: CommandSession,
-    heartbeat: Annotated[str, typer.Option(metavar="DURATION", help="Interval of the leader's heartbeats.")] = "",
-    election_min: Annotated[
-        str, typer.Option(metavar="DURATION", help="Shortest time without a leader before a member campaigns.")
-    ] = "",
-    election_max: Annotated[
-        str, typer.Option(metavar="DURATION", help="Longest time without a leader before a member campaigns.")
-    ] = "",
-    clock_drift_ppm: Annotated[
-        int, typer.Option(min=0, help="Maximum difference between clock rates, in parts per million; 0 = unchanged.")
-    ] = 0,
-) -> None:
-    """Show the settings that all members share, or change them for all at once.
-
-    The heartbeat must be at most a quarter of election-min, and election-max 1.5 to 3 times election-min.
-    """
-    wanted = pb.GroupSettings(
-        heartbeat=parse_optional_span(heartbeat),
-        election_min=parse_optional_span(election_min),
-        election_max=parse_optional_span(election_max),
-        clock_drift_ppm=clock_drift_ppm,
-    )
-    response: pb.GetGroupSettingsResponse | pb.SetGroupSettingsResponse
-    if wanted.ByteSize():
-        request = pb.SetGroupSettingsRequest(settings=wanted, **options.fields)
-        response = await session.suite.leader(GROUP.call(lambda stub: stub.SetGroupSettings, request))
-    else:
-        response = await session.suite.first(
-            GROUP.call(lambda stub: stub.GetGroupSettings, pb.GetGroupSettingsRequest())
-        )
-    session.show(lambda: settings_lines(response.settings, response.log_index), response)
 
 
 @command(consensus, timeout="10s")

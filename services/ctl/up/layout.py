@@ -182,10 +182,7 @@ def _own_settings(
             return {**endpoints, **_peers(options, node, service)}
         case Service.CONSENSUS:
             raft = join_host_port(node.host, node.base_port + RAFT_OFFSET)
-            # Such a deployment is usually unattended, so a member whose file was deleted should rejoin automatically.
-            rejoin = {"AUTO_REJOIN": "true"} if options.node_count > 1 else {}
-            own = {"STORE_URL": store, "RAFT_LISTEN": raft, "MEMBERS": members, "DISCOVERY_ENDPOINT": discovery}
-            return {**own, **rejoin}
+            return {"STORE_URL": store, "RAFT_LISTEN": raft, "MEMBERS": members, "DISCOVERY_ENDPOINT": discovery}
 
 
 def _peers(options: SuiteOptions, node: NodeAddress, service: Service) -> dict[str, str]:

@@ -173,22 +173,6 @@ def leads_line(leader: pb.Member, term: int, dry_run: bool) -> Line:
     return line(strong(leader.name), good(" leads"), f" in term {term}")
 
 
-def settings_lines(settings: pb.GroupSettings, log_index: int) -> list[Line]:
-    """Return the settings that all members share, and the log index that set them."""
-    since = f"set at log index {log_index}" if log_index else "never set: each member uses its own settings"
-    return [
-        *columns(
-            [
-                ("heartbeat", duration_text(settings.heartbeat)),
-                ("election-min", duration_text(settings.election_min)),
-                ("election-max", duration_text(settings.election_max)),
-                ("clock-drift-ppm", str(settings.clock_drift_ppm)),
-            ]
-        ),
-        line(dim(since)),
-    ]
-
-
 def leadership_line(seen: pb.WatchLeaderResponse, now: datetime) -> Line:
     """Return one message of a watch as a line."""
     leader: Cell = strong(seen.leader.name) if seen.HasField("leader") else bad("nobody")

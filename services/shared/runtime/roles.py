@@ -71,9 +71,9 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas",
     },
     "primacy.consensus.v1.GroupService": {
-        _V: "GetStatus WatchLeader GetGroupSettings",
+        _V: "GetStatus WatchLeader",
         _A: "AddMember PromoteMember RemoveMember UpdateMember ReplaceMember CancelReplacement TransferLeadership "
-        "SetGroupSettings RaiseGroupVersion RejoinMember",
+        "RaiseGroupVersion RejoinMember",
     },
     "primacy.consensus.v1.PrimaryService": {_V: "GetPrimary WatchPrimary ListPrimaries WatchPrimaries"},
     "primacy.consensus.v1.RegistryService": {

@@ -275,15 +275,6 @@ async def test_nothing_changes_when_a_change_is_only_validated(group: Group, sta
     moved = await leader.group.TransferLeadership(pb.TransferLeadershipRequest(validate_only=True), timeout=5)
     assert moved.leader.member_id in {member.member_id for member in group.others(leader)}
     assert moved.term == 0
-    settings = pb.SetGroupSettingsRequest(request_id=new_id(), validate_only=True)
-    settings.settings.heartbeat.FromMilliseconds(50)
-    assert (await leader.group.SetGroupSettings(settings, timeout=5)).log_index == 0
-    settings.settings.heartbeat.FromMilliseconds(5000)
-    assert (await refused(leader.group.SetGroupSettings(settings, timeout=5)))[0] == "INVALID_SETTINGS"
-    settings.settings.heartbeat.FromMilliseconds(1)
-    settings.settings.election_min.FromMilliseconds(4)
-    settings.settings.election_max.FromMilliseconds(8)
-    assert (await refused(leader.group.SetGroupSettings(settings, timeout=5)))[0] == "INVALID_SETTINGS"
     assert (
         await leader.group.RaiseGroupVersion(pb.RaiseGroupVersionRequest(validate_only=True), timeout=5)
     ).version == 1
@@ -295,26 +286,6 @@ async def test_nothing_changes_when_a_change_is_only_validated(group: Group, sta
     # Of a member that has just started the leader may have learned the incarnation since.
     then, now = ([(each.member_id, each.kind, each.preference) for each in view.members] for view in (before, after))
     assert now == then
-
-
-async def test_settings_of_the_group_reach_every_member(group: Group) -> None:
-    leader = await group.leader()
-    request = pb.SetGroupSettingsRequest(request_id=new_id())
-    request.settings.heartbeat.FromMilliseconds(40)
-    request.settings.election_min.FromMilliseconds(400)
-    request.settings.election_max.FromMilliseconds(800)
-    follower = group.others(leader)[0]
-    agreed = await follower.group.SetGroupSettings(request, timeout=5)
-    assert agreed.settings.election_min.ToMilliseconds() == 400
-    assert agreed.settings.clock_drift_ppm == 10_000
-
-    for member in group.members:
-
-        async def reached(member: MemberProcess = member) -> bool:
-            found = await member.group.GetGroupSettings(pb.GetGroupSettingsRequest(), timeout=5)
-            return found == pb.GetGroupSettingsResponse(settings=agreed.settings, log_index=agreed.log_index)
-
-        await eventually(reached, within=5)
 
 
 async def test_running_step_delays_a_transfer_and_force_does_not_wait_for_ever(tmp_path: Path) -> None:

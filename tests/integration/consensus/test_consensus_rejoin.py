@@ -1,4 +1,4 @@
-"""A member that lost its store comes back: by an operator, or by itself."""
+"""A member that lost its store comes back at an operator's request."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from tests.support.eventually import eventually
 
 
 @contextlib.asynccontextmanager
-async def loaded(directory: Path, *, auto_rejoin: bool = False) -> AsyncIterator[tuple[Group, Writer]]:
+async def loaded(directory: Path) -> AsyncIterator[tuple[Group, Writer]]:
     """Run three members that know one another's stores, and a writer."""
-    extra = {"auto_rejoin": str(auto_rejoin).lower(), "profile": "wan"}  # Nothing here depends on being fast.
+    extra = {"profile": "wan"}  # Nothing here depends on being fast.
     async with consensus_group(directory, extra=extra) as group:
         leader = await group.start()
         writer = Writer(group, list(group.members))
@@ -54,6 +54,17 @@ def flip_a_bit(member: MemberProcess) -> None:
         database.execute("UPDATE raft_vote SET current_term = current_term + 1")
 
 
+async def rejoin(member: MemberProcess) -> None:
+    """Request a rejoin until the member accepts it."""
+    request = pb.RejoinMemberRequest(request_id=new_id())
+    await eventually(
+        lambda: member.group.RejoinMember(request, timeout=10),
+        within=60,
+        retry_on=grpc.aio.AioRpcError,
+        message=lambda: member.output[-3000:],
+    )
+
+
 async def comes_back(group: Group, member: MemberProcess, *, not_as: int) -> int:
     """Wait until all three vote, the member under a new id; return that."""
 
@@ -75,8 +86,8 @@ async def has_all(member: MemberProcess, writer: Writer) -> None:
 
 
 @pytest.mark.timeout(300)
-async def test_member_whose_database_is_deleted_comes_back_by_itself_under_load_and_again(tmp_path: Path) -> None:
-    async with loaded(tmp_path, auto_rejoin=True) as (group, writer):
+async def test_member_whose_database_is_deleted_comes_back_under_load_and_again(tmp_path: Path) -> None:
+    async with loaded(tmp_path) as (group, writer):
         leader = await group.leader()
         lost = group.others(leader)[0]
         change = pb.Member(member_id=lost.member_id, site="east", preference=10)
@@ -84,6 +95,7 @@ async def test_member_whose_database_is_deleted_comes_back_by_itself_under_load_
         lost.kill()
         delete_all(lost)
         lost.start()
+        await rejoin(lost)
         again = await comes_back(group, lost, not_as=lost.member_id)
         await stores_are_known(await group.leader())
 
@@ -95,6 +107,7 @@ async def test_member_whose_database_is_deleted_comes_back_by_itself_under_load_
         lost.kill()
         delete_all(lost)
         lost.start()
+        await rejoin(lost)
         await comes_back(group, lost, not_as=again)
         found = await lost.status()
         assert not found.quarantine
@@ -112,7 +125,7 @@ async def test_member_whose_database_is_deleted_comes_back_by_itself_under_load_
 async def test_damaged_store_is_given_up_when_all_others_are_well_and_is_kept_for_who_wants_to_look(
     tmp_path: Path,
 ) -> None:
-    async with loaded(tmp_path, auto_rejoin=True) as (group, writer):
+    async with loaded(tmp_path) as (group, writer):
         lost, absent = group.others(await group.leader())
         lost.kill()
         flip_a_bit(lost)
@@ -121,11 +134,11 @@ async def test_damaged_store_is_given_up_when_all_others_are_well_and_is_kept_fo
         lost.start()
 
         async def waits() -> bool:
-            status = await lost.status()
-            return "consensus.rejoin_blocked" in lost.output and bool(status.quarantine)
+            return bool((await lost.status()).quarantine) and "no leader found" in await refusal(lost)
 
         await eventually(waits, within=40, retry_on=grpc.aio.AioRpcError, message=lambda: lost.output[-3000:])
         absent.start()
+        await rejoin(lost)
         await comes_back(group, lost, not_as=lost.member_id)
         (told,) = (json.loads(line) for line in lost.output.splitlines() if '"consensus.audit"' in line)
         assert told["action"] == "rejoin"
@@ -148,14 +161,14 @@ def entries(database: Path) -> set[int]:
 
 
 async def test_member_that_was_taken_out_stays_out(tmp_path: Path) -> None:
-    async with loaded(tmp_path, auto_rejoin=True) as (group, _):
+    async with loaded(tmp_path) as (group, _):
         leader = await group.leader()
         out = group.others(leader)[0]
         request = pb.RemoveMemberRequest(request_id=new_id(), member_id=out.member_id)
         await leader.group.RemoveMember(request, timeout=10)
 
         async def says_why() -> bool:
-            return "it was removed from the group" in out.output
+            return "it was removed from the group" in await refusal(out)
 
         await eventually(says_why, within=40, message=lambda: out.output[-3000:])
         status = await leader.status()

@@ -54,16 +54,10 @@ async def test_operator_adds_a_member_moves_leadership_and_removes_another(tmp_p
         assert "no member has the name or id 'node9'" in unknown.err
 
 
-async def test_settings_are_shown_checked_and_changed(tmp_path: Path) -> None:
+async def test_raise_version_reports_the_version(tmp_path: Path) -> None:
     async with consensus_group(tmp_path, 1) as group:
         group.members[0].start()
         await group.leader()
-        assert "heartbeat        60 ms" in (await consensus(group, "settings")).out
-        refused = await consensus(group, "settings", "--heartbeat", "200ms")
-        assert refused.code == 2
-        assert "heartbeat must be at most a quarter of election_min" in refused.err
-        changed = await consensus(group, "settings", "--heartbeat", "50ms", "--output", "json")
-        assert json.loads(changed.out)["settings"]["heartbeat"] == "0.050s"
         assert (await consensus(group, "raise-version")).out == "the group uses version 1\n"
 
 

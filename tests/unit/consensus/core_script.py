@@ -22,7 +22,8 @@ clock is one for all members and moves only by `wait`, `idle` and `campaign`. Di
     join ID                     start a blank member that nobody told who is in the group
     add|promote|remove ID MEMBER [force] / prefer ID MEMBER PREFERENCE     ask ID for a change of the group
     transfer ID [to=] [drain=MS] [force] [hold=MS] / drained ID [relied_on]
-    ready ID yes|no / digest ID INDEX TEXT / quarantine ID [WHY] / timing ID H E MAX    durations in ms
+    ready ID yes|no / digest ID INDEX TEXT / quarantine ID [WHY]
+    timing ID H E MAX           its timers from its next start on, in ms
     timeoutnow A->B TERM / removed A->B TERM INDEX      put a leader's word on the wire that A did not give
     group_of [ID ...]           which configuration members go by
 
@@ -59,7 +60,6 @@ from services.consensus.core.raft.events import (
     StateDigest,
     StoreHealthChanged,
     Tick,
-    TimingChanged,
     TransferRequested,
     UpdateMember,
 )
@@ -133,6 +133,7 @@ class Script:
         self._delayed: list[tuple[int, int, Message]] = []
         self._cut: set[tuple[int, int]] = set()
         self._snapshots: dict[str, LogMark] = {}
+        self._timers: dict[int, dict[str, int]] = {}
         self._waiter = 0
         self._lines: list[str] = []
 
@@ -239,7 +240,7 @@ class Script:
 
     def _do_timing(self, member: str, heartbeat: str, election_min: str, election_max: str) -> None:
         beat, least, longest = (int(text) * MILLISECOND for text in (heartbeat, election_min, election_max))
-        self._step(int(member), TimingChanged(beat, least, longest, 10_000))
+        self._timers[int(member)] = {"heartbeat": beat, "election_min": least, "election_max": longest}
 
     def _do_group_of(self, *members: str) -> None:
         for member_id in [int(member) for member in members] or self._seats:
@@ -414,7 +415,7 @@ class Script:
         *,
         configuration: Configuration,
     ) -> None:
-        settings = CoreSettings(member_id, max_batch=self._max_batch)
+        settings = CoreSettings(member_id, max_batch=self._max_batch, **self._timers.get(member_id, {}))
         boot = BootState(hard_state, tuple(entries), applied, mark, configuration)
         core = self._new_core(settings, boot, member_id, self._now)
         self._seats[member_id] = Seat(core, hard_state, list(entries), mark, configuration=configuration)

@@ -12,11 +12,8 @@ from services.consensus.api.convert_group import (
     member_id_from_request,
     member_to_proto,
     new_member_from_request,
-    settings_from_request,
-    settings_to_proto,
 )
 from services.consensus.core.raft.model import MemberKind, RaftMember
-from services.consensus.core.state.group import GroupSettings
 from services.shared.runtime.errors import InvalidField
 
 REQUEST = "6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11"
@@ -73,12 +70,6 @@ def test_promotion_in_waiting_survives_an_update() -> None:
 def test_id_no_member_can_have_is_refused(member_id: int) -> None:
     with pytest.raises(InvalidField):
         member_id_from_request(member_id)
-
-
-def test_settings_are_the_same_there_and_back() -> None:
-    settings = GroupSettings(60_000_000, 300_000_000, 600_000_000, 10_000)
-    assert settings_from_request(settings_to_proto(settings)) == settings
-    assert settings_from_request(pb.GroupSettings()) == GroupSettings(0, 0, 0, 0)
 
 
 def test_member_shows_what_it_counts_for() -> None:

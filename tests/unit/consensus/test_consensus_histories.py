@@ -24,7 +24,6 @@ from services.consensus.core.state.commands import (
     RaiseGroupVersion,
     RecordSteps,
     RegisterRecovery,
-    SetGroupSettings,
     StepWrite,
     decode_command,
     encode_command,
@@ -36,7 +35,6 @@ from tests.support import registry_commands as registry
 from tests.support.machine_history import HISTORY, UNTOUCHED
 from tests.support.machine_script import Script
 
-MS = 1_000_000
 SCOPES = st.sampled_from(["fleet", "cluster:c1", "instance:db1:3306"])
 TARGETS = st.sampled_from(["cluster:c1", "instance:db1:3306"])
 INSTANCES = st.sampled_from(["db1:3306", "db2:3306"])
@@ -81,14 +79,6 @@ COMMANDS: st.SearchStrategy[Command] = st.one_of(
     st.builds(registry.set_setting, ORIGINS, st.sampled_from(["recoveries", "b"]), st.sampled_from(["on", "off", "x"])),
     st.builds(registry.delete_setting, ORIGINS, NAMES),
     st.builds(EndDue),
-    st.builds(
-        SetGroupSettings,
-        ORIGINS,
-        st.sampled_from([60 * MS, 90 * MS]),
-        st.just(300 * MS),
-        st.sampled_from([600 * MS, 999 * MS]),
-        st.just(10_000),
-    ),
     st.just(RaiseGroupVersion(1)),
     st.builds(BeginReplacement, NAMES, st.integers(3, 4), st.just(encode_member(NEW))),
     st.builds(CancelReplacement, NAMES),
@@ -191,7 +181,7 @@ def test_everything_survives_a_restart() -> None:
     assert restarted.registry.items() == before.registry.items()
     assert restarted.registry.due_ms == before.registry.due_ms
     assert restarted.journal.holds() == before.journal.holds()
-    assert restarted.group.settings == before.group.settings
+    assert restarted.group.version == before.group.version
     assert restarted.replacements.all() == before.replacements.all()
 
 

@@ -44,12 +44,9 @@ from services.consensus.core.state.commands import (
     Command,
     EndDue,
     GrantLease,
-    Origin,
     RaiseGroupVersion,
-    SetGroupSettings,
     encode_command,
 )
-from services.consensus.core.state.group import GroupSettings
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.machine import EntryResult, Machine
 from services.consensus.member_loop import EXIT_HALTED, MANY_APPLIED, MemberLoop
@@ -62,7 +59,6 @@ from tests.support.eventually import eventually
 from tests.support.raft import group_of
 
 GRANT = GrantLease("recovery", 1, "s1")
-TIMING = GroupSettings(10 * MILLISECOND, 40 * MILLISECOND, 60 * MILLISECOND, 1_000)
 
 
 class WatchedCore(RaftCore):
@@ -191,7 +187,7 @@ async def test_who_looks_between_a_commit_and_its_answer_is_told_that_the_holder
     """8.1 b: nothing more is applied then, and a transfer would wait."""
     with world(1) as alone:
         await alone.lead()
-        app = ConsensusApp(alone.loop, MemberIdentity(1, "node1"), TIMING, commit_s=5)
+        app = ConsensusApp(alone.loop, MemberIdentity(1, "node1"), commit_s=5)
 
         async def look() -> tuple[int, bool]:
             await alone.loop.propose(EndDue(), 5)  # Goes into the log together with the grant, right before it.
@@ -208,7 +204,7 @@ async def test_transfer_that_begins_while_the_last_holder_is_answered_goes_on_at
     """8.1 b: within a few rounds of the event loop, not when somebody looks again after a while."""
     with world(1) as alone:
         await alone.lead()
-        app, view = ConsensusApp(alone.loop, MemberIdentity(1, "node1"), TIMING, commit_s=5), alone.loop.view
+        app, view = ConsensusApp(alone.loop, MemberIdentity(1, "node1"), commit_s=5), alone.loop.view
         draining = asyncio.ensure_future(keep_draining(app))
 
         async def begin() -> None:
@@ -402,20 +398,6 @@ async def test_digest_of_every_256th_entry_is_told_to_the_leader() -> None:
         await eventually(lambda: member.said(HeartbeatAck), within=5)
         (answer,) = [sent.message for sent in member.sent if isinstance(sent.message, HeartbeatAck)]
         assert (answer.digest_index, answer.digest) == (256, digest)
-
-
-async def test_agreed_timers_are_in_force_when_they_are_applied() -> None:
-    """18.5."""
-    with world(1) as alone:
-        await alone.lead()
-        await alone.loop.change_members(AddLearner(RaftMember(2)), 5)
-        timers = (5 * MILLISECOND, 77 * MILLISECOND, 150 * MILLISECOND, 10_000)
-        await alone.loop.propose(SetGroupSettings(Origin("r1"), *timers), 5)
-        await eventually(lambda: 77 * MILLISECOND in _promises_asked_for(alone), within=5)
-
-
-def _promises_asked_for(leader: World) -> set[int]:
-    return {sent.message.promise_ns for sent in leader.sent if isinstance(sent.message, Heartbeat)}
 
 
 async def test_what_others_said_during_a_stall_is_read_before_the_late_tick() -> None:

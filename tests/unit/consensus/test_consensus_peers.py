@@ -237,8 +237,8 @@ async def test_timeout_now_arrives(ends: tuple[End, ...]) -> None:
     await delivered(one, two, TimeoutNow(1, 6))
 
 
-async def test_vote_is_waited_for_as_the_timers_of_the_group_say(ends: tuple[End, ...]) -> None:
-    """18.5: longer timers are set where answers take long, and those are votes, too."""
+async def test_vote_is_waited_for_as_long_as_the_election_timeout(ends: tuple[End, ...]) -> None:
+    """Longer timers are set where answers take long, and those are votes, too."""
     one, two, _ = ends
     one.patience_s = two.patience_s = 0.02
     both = group_of(one, two)

@@ -19,7 +19,6 @@ from services.consensus.core.state.commands import (
     PublishPrimary,
     RecordSteps,
     RegisterRecovery,
-    SetGroupSettings,
     StepWrite,
 )
 from services.consensus.core.state.group import encode_member
@@ -35,7 +34,6 @@ from tests.support.registry_commands import (
     set_tag,
 )
 
-MS = 1_000_000
 MEMBERS = configuration_of(RaftMember(number, name=f"node{number}") for number in (1, 2, 3))
 HISTORY: tuple[Command | Configuration | None, ...] = (
     None,
@@ -56,13 +54,12 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     set_policy(origin("q8"), "fleet", "act", "lossless", None, 1, 2, "wait", 9, None),
     set_setting(origin("q9"), "recoveries", "off"),
     set_cluster_name(origin("q10"), "c2", "shop", ""),
-    SetGroupSettings(origin("q11"), 60 * MS, 300 * MS, 600 * MS, 10_000),
     BeginReplacement("q12", 3, encode_member(RaftMember(4, name="node4"))),
     AdoptRecovery("r1", 3),
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "d3c8bfd849f1521bdee05905f35a26d5"
+DIGEST = "844dd43ec07ef8b2cdc354074b823fe9"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

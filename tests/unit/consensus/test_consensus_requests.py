@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.consensus.core.errors import ItemUnknown, RequestIdReused
-from services.consensus.core.state.commands import Command, SetGroupSettings
+from services.consensus.core.state.commands import Command
 from services.consensus.core.state.registry import Item
 from services.consensus.core.state.requests import MAX_FORGOTTEN, MAX_REQUESTS, TTL_MS, RequestRecord, RequestTable
 from services.consensus.core.state.rows import ITEMS, REQUESTS
@@ -79,7 +79,6 @@ def test_refusal_is_an_answer_too() -> None:
         pytest.param(set_setting(origin("q1"), "name", "b"), id="other-value"),
         pytest.param(set_setting(origin("q1", reason="else"), "name", "a"), id="other-reason"),
         pytest.param(delete_setting(origin("q1"), "name"), id="other-command"),
-        pytest.param(SetGroupSettings(origin("q1"), 1, 2, 3, 4), id="other-kind-of-request"),
     ],
 )
 def test_id_of_another_request_is_refused(other: Command) -> None:

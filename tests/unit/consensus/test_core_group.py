@@ -20,7 +20,6 @@ from services.consensus.core.raft.events import (
     Received,
     StateDigest,
     Tick,
-    TimingChanged,
     TransferRequested,
 )
 from services.consensus.core.raft.member import Member
@@ -61,11 +60,13 @@ E = SETTINGS.election_min
 class Leader:
     """Member 1 leads term 1; the others answer what the test wants them to."""
 
-    def __init__(self, configuration: Configuration, others: tuple[int, ...] = (2, 3)) -> None:
+    def __init__(
+        self, configuration: Configuration, others: tuple[int, ...] = (2, 3), settings: CoreSettings = SETTINGS
+    ) -> None:
         self.now = 0
         self.others = others
         self.batch = 0
-        self.core = RaftCore(SETTINGS, BootState(configuration=configuration), 1, 0)
+        self.core = RaftCore(settings, BootState(configuration=configuration), 1, 0)
         self.after(900 * MILLISECOND)
         for other in others:
             self.hear(PreVoteResponse(other, 1, 1, VoteRefusal.NONE))
@@ -432,33 +433,13 @@ def test_refusal_while_installing_loses_nothing() -> None:
     assert not leader.core.status().peers[0].quarantined
 
 
-# Timers that the group has agreed on.
+# Timers.
 
 
-def test_longer_promise_is_durable_before_it_is_asked_for() -> None:
-    """E9: a leader keeps to its own word after a restart as well."""
-    leader = Leader(group_of(1, 2, 3))
-    leader.core.step(TimingChanged(100 * MILLISECOND, 2 * E, 3 * E, 10_000), leader.now)
-    output = leader.after(100 * MILLISECOND)
-    (batch,) = output.persist
-    assert batch.hard_state is not None
-    assert batch.hard_state.promise_max_ns == 2 * E
-    beats = [outgoing for outgoing in output.messages if isinstance(outgoing.message, Heartbeat)]
-    assert {outgoing.after_batch for outgoing in beats} == {batch.number}
-
-
-def test_lease_goes_by_the_new_bound_on_clock_rates() -> None:
+def test_lease_goes_by_the_bound_on_clock_rates() -> None:
     """L5: an answer is worth P * (1 - drift) / (1 + drift) - margin."""
-    leader = Leader(group_of(1, 2, 3))
-    leader.core.step(TimingChanged(SETTINGS.heartbeat, E, 2 * E, 100_000), leader.now)
+    leader = Leader(group_of(1, 2, 3), settings=CoreSettings(1, clock_drift_ppm=100_000))
     for _ in range(10):
         leader.answer(leader.after(SETTINGS.heartbeat))
     lease = leader.core.status().lease
     assert lease.valid_until == leader.now + E * 9 // 11 - SETTINGS.lease_margin
-
-
-def test_timers_that_break_the_rules_change_nothing() -> None:
-    leader = Leader(group_of(1, 2, 3))
-    leader.core.step(TimingChanged(E, E, 2 * E, 10_000), leader.now)
-    beats = [outgoing.message for outgoing in leader.after(SETTINGS.heartbeat).messages]
-    assert [beat.promise_ns for beat in beats if isinstance(beat, Heartbeat)] == [E, E]

@@ -150,7 +150,7 @@ def test_unready_leader_hands_over_at_once_even_during_a_recovery() -> None:
     assert _decide(watch, status, NOW, busy=True) == TransferDecision(2, TransferReason.READINESS)
 
 
-def test_silence_is_measured_by_the_group_settings_of_the_day() -> None:
+def test_silence_is_measured_by_election_min() -> None:
     watch, status = _watch(), _status(_peer(2, heard_at=NOW - 500 * MILLISECOND), ready=False)
     assert watch.decide(status, NOW, election_min=300 * MILLISECOND, busy=False) is None
     decision = watch.decide(status, NOW, election_min=1 * SECOND, busy=False)

@@ -17,7 +17,6 @@ from services.ctl.views.consensus import (
     leads_line,
     member_lines,
     replacement_lines,
-    settings_lines,
 )
 
 NOW = datetime(2026, 1, 31, 12, 0, 0, tzinfo=UTC)
@@ -135,25 +134,6 @@ def test_transfer_tells_who_leads() -> None:
     assert (
         plain(leads_line(member(2), 0, dry_run=True)) == "dry run, nothing was changed; the new leader would be node2"
     )
-
-
-def test_settings_tell_since_when() -> None:
-    settings = pb.GroupSettings(
-        heartbeat=milliseconds(60),
-        election_min=milliseconds(300),
-        election_max=milliseconds(600),
-        clock_drift_ppm=10_000,
-    )
-    assert (
-        text(settings_lines(settings, 12))
-        == """
-heartbeat        60 ms
-election-min     300 ms
-election-max     600 ms
-clock-drift-ppm  10000
-set at log index 12"""
-    )
-    assert text(settings_lines(settings, 0)).endswith("never set: each member uses its own settings")
 
 
 def test_watch_is_a_line_per_change() -> None:

@@ -7,7 +7,6 @@ one `Member`. Their decisions are collected until `take_output`.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TypeVar
 
 from services.consensus.core.raft.election import Elections
@@ -30,7 +29,6 @@ from services.consensus.core.raft.events import (
     StateDigest,
     StoreHealthChanged,
     Tick,
-    TimingChanged,
     TransferRequested,
 )
 from services.consensus.core.raft.follower import Follower
@@ -283,8 +281,6 @@ class RaftCore:
                     leader_state.compare_digest()
             case QuarantineChanged(reason):
                 member.distrust(reason)
-            case TimingChanged():
-                self._retime(event)
             case Compacted(index):
                 self._compact(index)
             case SnapshotReceived():
@@ -360,22 +356,6 @@ class RaftCore:
         else:
             refused = TransferResult(request.waiter, TransferOutcome.NOT_LEADER, request.target)
             self._member.transfer_results.append(refused)
-
-    def _retime(self, timing: TimingChanged) -> None:
-        """Apply new group settings; values that violate the rules for timers change nothing."""
-        member = self._member
-        try:
-            member.settings = replace(
-                member.settings,
-                heartbeat=timing.heartbeat,
-                election_min=timing.election_min,
-                election_max=timing.election_max,
-                clock_drift_ppm=timing.clock_drift_ppm,
-            )
-        except ValueError:
-            return
-        if self._leader is not None:
-            self._leader.retime()
 
     def _read(self, waiter: int) -> None:
         if self._leader is not None:

@@ -156,15 +156,6 @@ class QuarantineChanged(Struct, frozen=True):
     reason: str
 
 
-class TimingChanged(Struct, frozen=True):
-    """New group settings are in force from the applied index on. Durations in nanoseconds."""
-
-    heartbeat: int
-    election_min: int
-    election_max: int
-    clock_drift_ppm: int
-
-
 class Compacted(Struct, frozen=True):
     """The log is no longer needed up to `index`, which was applied; the core discards that part immediately (N1)."""
 
@@ -208,7 +199,6 @@ Event = (
     | LocalReadiness
     | StateDigest
     | QuarantineChanged
-    | TimingChanged
     | Compacted
     | SnapshotReceived
     | SnapshotSent

@@ -93,15 +93,6 @@ class Leader:
         if member.own_digests.contradicts(self._digests.agreed_index, self._digests.agreed):
             member.distrust(f"state differs from the majority's at {self._digests.agreed_index}")
 
-    def retime(self) -> None:
-        """Use changed settings for requested and received promises."""
-        member = self._member
-        self.lease_clock.retime(member.settings)
-        # Open requests may still be answered; each response counts for the length that was requested.
-        member.promise_until = max(member.promise_until, member.now + member.durability.hard_state.promise_max_ns)
-        member.expect_promise(member.settings.election_min)  # Before the first heartbeat that requests this length.
-        self._next_heartbeat = min(self._next_heartbeat, member.now + member.settings.heartbeat)
-
     def notify_if_removed(self, sender: int) -> None:
         """Notify a former member that requests votes of its removal (M7)."""
         member = self._member

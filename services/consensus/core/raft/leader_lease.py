@@ -34,10 +34,6 @@ class LeaseClock:
         self._settings = settings
         self.lease = LeaderLease(term, term << 32, 0)
 
-    def retime(self, settings: CoreSettings) -> None:
-        """Use other settings from now on."""
-        self._settings = settings
-
     def end(self) -> LeaderLease:
         """End the lease; it may become valid again under a higher number (L3)."""
         self.lease = LeaderLease(self.lease.term, self.lease.seq, 0)

@@ -45,7 +45,7 @@ class Member:
 
     def __init__(self, settings: CoreSettings, boot: BootState, seed: int, now: int) -> None:
         """Start as a follower, which does not vote or campaign until earlier promises have ended (E9)."""
-        self.settings = settings
+        self.settings: Final = settings
         self.member_id: Final = settings.member_id
         self.now = now
         self.random = SplitMix64(seed)

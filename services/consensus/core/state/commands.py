@@ -60,16 +60,6 @@ class Origin(Struct, frozen=True):
     reason: str = ""
 
 
-class SetGroupSettings(LogCommand, frozen=True):
-    """Replace the settings that all members share; durations in nanoseconds."""
-
-    origin: Origin
-    heartbeat: int
-    election_min: int
-    election_max: int
-    clock_drift_ppm: int
-
-
 class RaiseGroupVersion(LogCommand, frozen=True):
     """Activate a newer group version; the leader has checked that every voter supports it."""
 
@@ -90,7 +80,7 @@ class CancelReplacement(LogCommand, frozen=True):
     replacement_id: str
 
 
-GroupCommand = SetGroupSettings | RaiseGroupVersion | BeginReplacement | CancelReplacement
+GroupCommand = RaiseGroupVersion | BeginReplacement | CancelReplacement
 
 
 class PutItem(LogCommand, frozen=True):

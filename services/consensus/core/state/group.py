@@ -1,4 +1,4 @@
-"""What the group agrees on about itself: timers, its version, and replacements of members.
+"""What the group agrees on about itself: its version and replacements of members.
 
 The record of a replacement (M4) follows the committed configurations, so it always shows what has happened. Whichever
 member leads reads the state and makes the next change:
@@ -13,13 +13,12 @@ order: record a member's store id, continue a replacement, promote a learner (M3
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import astuple, dataclass, replace
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
 from services.consensus.core.errors import (
     ChangeBlocked,
-    InvalidSettings,
     ReplacementUnknown,
     RequestIdReused,
     VersionNotSupported,
@@ -34,95 +33,31 @@ from services.consensus.core.raft.model import (
     encode_configuration,
 )
 from services.consensus.core.raft.outputs import ChangeBlocker
-from services.consensus.core.state.commands import BeginReplacement, SetGroupSettings
-from services.consensus.core.state.rows import GROUP_SETTINGS, GROUP_VERSIONS, REPLACEMENTS, Change, Row, delete, put
+from services.consensus.core.state.commands import BeginReplacement
+from services.consensus.core.state.rows import GROUP_VERSIONS, REPLACEMENTS, Change, Row, delete, put
 from services.shared.runtime.errors import DomainError
 
 FIRST_GROUP_VERSION: Final = 1
 MAX_GROUP_VERSION: Final = 1
 """Newest group version that this release supports. It increases with every command or behaviour that an older
 release does not know."""
-SHORTEST_ELECTION: Final = 50_000_000
-LONGEST_ELECTION: Final = 60_000_000_000
-"""Limits of `election_min` and `election_max` for operators, nanoseconds."""
 _ONLY: Final = 1
 
 
-@dataclass(frozen=True, slots=True)
-class GroupSettings:
-    """Timers that apply to every member from one log index on. Durations in nanoseconds.
-
-    Attributes:
-        heartbeat: Heartbeat interval (H).
-        election_min: Shortest election timeout (E).
-        election_max: Longest election timeout.
-        clock_drift_ppm: Bound of the clock drift (ρ), in parts per million.
-    """
-
-    heartbeat: int
-    election_min: int
-    election_max: int
-    clock_drift_ppm: int
-
-    def problem(self) -> str:
-        """Return the rule that the timers violate; empty = none."""
-        rules = (
-            (self.heartbeat > 0, "heartbeat must be positive"),
-            (self.heartbeat * 4 <= self.election_min, "heartbeat must be at most a quarter of election_min"),
-            (self.election_min * 3 <= self.election_max * 2, "election_max must be at least 1.5 times election_min"),
-            (self.election_max <= 3 * self.election_min, "election_max must be at most three times election_min"),
-            (1_000 <= self.clock_drift_ppm < 500_000, "clock_drift_ppm must be in 1000..499999"),
-        )
-        return next((problem for holds, problem in rules if not holds), "")
-
-    def timing_problem(self) -> str:
-        """Return why the timers would be harmful; empty = they are acceptable.
-
-        Checked before a change is proposed, not when it is applied, where all releases must decide alike. Without this
-        check, operators could set timers with which no leader is ever elected, and then could not undo that.
-        """
-        if self.election_min < SHORTEST_ELECTION:
-            return "election_min must be at least 50ms: otherwise no leader would stay long enough to change it back"
-        if self.election_max > LONGEST_ELECTION:
-            return "election_max must be at most 60s: the group has no leader for that long after a leader has died"
-        return ""
-
-
-def settings_of(command: SetGroupSettings) -> GroupSettings:
-    return GroupSettings(command.heartbeat, command.election_min, command.election_max, command.clock_drift_ppm)
-
-
 class GroupTable:
-    """Settings and version that the group has agreed on.
+    """The version that the group has agreed on.
 
     Attributes:
-        settings: None = each member uses its own settings.
-        settings_index: Log index that set them; 0 = never set.
         version: Active group version. Commands that need a newer one are not proposed, and stop a member that reads one
             (A3).
     """
 
     def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
-        self.settings: GroupSettings | None = None
-        self.settings_index = 0
-        for _, *values, index in rows.get(GROUP_SETTINGS, ()):
-            self.settings, self.settings_index = GroupSettings(*values), index
         self.version = max((version for _, version, _ in rows.get(GROUP_VERSIONS, ())), default=FIRST_GROUP_VERSION)
         self._version_index = max((index for _, _, index in rows.get(GROUP_VERSIONS, ())), default=0)
 
     def rows(self) -> dict[str, Sequence[Row]]:
-        return {
-            GROUP_SETTINGS: () if self.settings is None else (self._settings_row(self.settings),),
-            GROUP_VERSIONS: ((_ONLY, self.version, self._version_index),) if self._version_index else (),
-        }
-
-    def set(self, index: int, settings: GroupSettings) -> tuple[tuple[Change, ...], GroupSettings | DomainError]:
-        """Replace the settings, unless they violate a rule."""
-        problem = settings.problem()
-        if problem:
-            return (), InvalidSettings(problem)
-        self.settings, self.settings_index = settings, index
-        return (put(GROUP_SETTINGS, self._settings_row(settings)),), settings
+        return {GROUP_VERSIONS: ((_ONLY, self.version, self._version_index),) if self._version_index else ()}
 
     def raise_version(self, index: int, version: int) -> tuple[tuple[Change, ...], int | DomainError]:
         """Activate a newer version, which cannot be undone; return the active version."""
@@ -132,9 +67,6 @@ class GroupTable:
             return (), VersionNotSupported(version, newest=self.version, present=self.version)
         self.version, self._version_index = version, index
         return (put(GROUP_VERSIONS, (_ONLY, version, index)),), version
-
-    def _settings_row(self, settings: GroupSettings) -> Row:
-        return (_ONLY, *astuple(settings), self.settings_index)
 
 
 MAX_ENDED: Final = 100

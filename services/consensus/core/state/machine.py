@@ -1,4 +1,4 @@
-"""The replicated state machine: leases, journal, directory, registry and group settings.
+"""The replicated state machine: leases, journal, directory, registry and the group version.
 
 `apply` is a pure function of state and entry: no clock, no randomness, no process-dependent order (A1). It returns
 exactly the row changes that the store writes and the digest covers (A4). A refusal is a result, the same on every
@@ -38,18 +38,16 @@ from services.consensus.core.state.commands import (
     RaiseGroupVersion,
     RecordSteps,
     RegisterRecovery,
+    RegistryCommand,
     ReleaseLease,
-    SetGroupSettings,
     UnknownCommand,
 )
 from services.consensus.core.state.directory import PrimaryDirectory, PublishedPrimary
 from services.consensus.core.state.group import (
     MAX_GROUP_VERSION,
-    GroupSettings,
     GroupTable,
     MemberReplacement,
     ReplacementTable,
-    settings_of,
 )
 from services.consensus.core.state.journal import Journal
 from services.consensus.core.state.lease_table import LeaseGrant, LeaseTable
@@ -62,7 +60,6 @@ from services.consensus.core.state.recovery_record import (
 )
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.requests import (
-    DeduplicatedCommand,
     RequestRecord,
     RequestTable,
     StoredAnswer,
@@ -88,16 +85,7 @@ RECOVERY_LEASE: Final = "recovery"
 """Name of the lease whose fencing token is required for all writes to the journal and the directory."""
 
 Result = (
-    LeaseGrant
-    | RecoveryRecord
-    | PublishedPrimary
-    | Configuration
-    | Item
-    | GroupSettings
-    | MemberReplacement
-    | int
-    | DomainError
-    | None
+    LeaseGrant | RecoveryRecord | PublishedPrimary | Configuration | Item | MemberReplacement | int | DomainError | None
 )
 """Result of an entry: the written or deleted value, a log index, the group version, an error, or nothing."""
 
@@ -246,15 +234,11 @@ class Machine:
             case _:
                 return self._requests.execute(index, now_ms, command, lambda: self._effect(index, now_ms, command))
 
-    def _effect(self, index: int, now_ms: int, command: DeduplicatedCommand) -> tuple[tuple[Change, ...], StoredAnswer]:
-        match command:
-            case SetGroupSettings():
-                return self.group.set(index, settings_of(command))
-            case _:
-                changes, answer = self.registry.write(index, now_ms, command)
-                if changes and command.kind == "cluster_name":
-                    self.directory.note_name(command.key, index)
-                return changes, answer
+    def _effect(self, index: int, now_ms: int, command: RegistryCommand) -> tuple[tuple[Change, ...], StoredAnswer]:
+        changes, answer = self.registry.write(index, now_ms, command)
+        if changes and command.kind == "cluster_name":
+            self.directory.note_name(command.key, index)
+        return changes, answer
 
     def _write_group(
         self, index: int, command: RaiseGroupVersion | BeginReplacement | CancelReplacement

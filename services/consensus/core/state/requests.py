@@ -18,28 +18,24 @@ from msgspec.structs import replace
 from services.consensus.core.errors import (
     AliasTaken,
     Contradiction,
-    InvalidSettings,
     ItemUnknown,
     MaintenanceHeld,
     RegistryFull,
     RequestIdReused,
 )
-from services.consensus.core.state.commands import Command, Origin, RegistryCommand, SetGroupSettings, encode_command
+from services.consensus.core.state.commands import Command, Origin, RegistryCommand, encode_command
 from services.consensus.core.state.directory import PublishedPrimary
-from services.consensus.core.state.group import GroupSettings
 from services.consensus.core.state.registry import Item
 from services.consensus.core.state.rows import REQUESTS, Change, Record, Row, RowsOf, delete, put
 from services.shared.runtime.errors import DomainError
 
-StoredAnswer = Item | PublishedPrimary | GroupSettings | DomainError
+StoredAnswer = Item | PublishedPrimary | DomainError
 """Results that can be stored."""
 
 _VALUES: Final[dict[str, Any]] = {
     kind.__name__: kind
     for kind in (
-        GroupSettings,
         RequestIdReused,
-        InvalidSettings,
         AliasTaken,
         Contradiction,
         ItemUnknown,
@@ -71,8 +67,6 @@ def decode_answer(text: str) -> StoredAnswer:
     return answer
 
 
-DeduplicatedCommand = RegistryCommand | SetGroupSettings
-"""Commands that identify their request."""
 Effect = Callable[[], tuple[tuple[Change, ...], StoredAnswer]]
 
 TTL_MS: Final = 24 * 3600 * 1000
@@ -102,7 +96,7 @@ class RequestTable:
         return {REQUESTS: RowsOf(tuple(self._records.values()), lambda record: record.to_row())}
 
     def execute(
-        self, index: int, now_ms: int, command: DeduplicatedCommand, effect: Effect
+        self, index: int, now_ms: int, command: RegistryCommand, effect: Effect
     ) -> tuple[tuple[Change, ...], StoredAnswer]:
         """Execute a command, or return the stored response if it was executed before."""
         request_id = command.origin.request_id

@@ -41,7 +41,6 @@ PRIMARIES: Final = "state_primary"
 REQUESTS: Final = "state_request"
 ITEMS: Final = "state_item"
 REVISIONS: Final = "state_revision"
-GROUP_SETTINGS: Final = "state_group_settings"
 GROUP_VERSIONS: Final = "state_group_version"
 REPLACEMENTS: Final = "state_replacement"
 AUDIT: Final = "state_audit"
@@ -81,9 +80,6 @@ SHAPES: Final[dict[str, TableShape]] = {
         ("data", "begin_ms", "end_ms", "create_index", "owner", "reason", "log_index", "write_ms"),
     ),
     REVISIONS: TableShape(("name",), ("log_index",)),
-    GROUP_SETTINGS: TableShape(
-        ("id",), ("heartbeat_ns", "election_min_ns", "election_max_ns", "clock_drift_ppm", "log_index")
-    ),
     GROUP_VERSIONS: TableShape(("id",), ("version", "log_index")),
     REPLACEMENTS: TableShape(("replacement_id",), ("old_member_id", "new_member", "state", "log_index", "begin_index")),
     AUDIT: TableShape(("audit_id",), ("refused", "data")),
