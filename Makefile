@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture bench simulate mutants chaos faults fuzz release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release clean
 
 UV_VERSION := 0.13.8
 TOOLS := .tools
@@ -57,7 +57,7 @@ python3-venv:
 	@echo "==> installing python3-venv"
 	@apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-venv >/dev/null
 
-$(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hatch_build.py $(shell find protos/primacy -name '*.proto')
+$(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hatch_build.py $(shell find protos/primacy -name '*.proto' -o -name '*.py')
 	@echo "==> installing the locked packages into $(VENV)"
 	@$(UV) sync --quiet --locked --compile-bytecode
 	@touch $@
@@ -125,7 +125,16 @@ console-picture: setup ## Draw the web console during a failover into docs/conso
 demo-picture: setup default-lab ## The same, drawn into docs/demo.svg
 	@$(PYTHON) -m demo --svg docs/demo.svg
 
-bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|telemetry] [INSTANCES=1000,3000]
+examples: LANGUAGES ?= go java typescript python
+examples: setup default-lab ## Build the programs in examples/ and run them through a failover [LANGUAGES=go]
+	@set -e; for language in $(LANGUAGES); do echo "==> building examples/$$language"; (cd examples/$$language; case $$language in \
+	  go) ../../$(BIN)/buf generate && go build ./gen/... && go build -o build/follow . ;; \
+	  java) mvn --batch-mode --quiet package ;; \
+	  typescript) npm ci --silent && ../../$(BIN)/buf generate && npx tsc ;; \
+	esac); done
+	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples $(LANGUAGES)
+
+bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000]
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 

@@ -8,8 +8,9 @@ the conditions, as read before the fault.
 Modes: `kill` kills the primary with SIGKILL, `stop` hangs it with SIGSTOP and wakes it when the failover is over,
 `leader` kills the node that leads together with the primary; `switchover` lets the primary, which is well, hand over to
 a replica, back and forth; `positions` is the same where nobody uses GTIDs. `haproxy` is `kill` with a second
-application behind a real HAProxy. `telemetry` is `kill`, in turn without telemetry and with traces and metrics sent to
-an OpenTelemetry receiver on this machine. `FLAVOR=mariadb` measures MariaDB.
+application behind a real HAProxy, `client` with one whose SQLAlchemy engine uses `primacy.client`. `telemetry` is
+`kill`, in turn without telemetry and with traces and metrics sent to an OpenTelemetry receiver on this machine.
+`FLAVOR=mariadb` measures MariaDB.
 
 `vanish` drops every packet to and from the primary, in both directions, as after a power cut. The runs are shared out
 among MySQL and MariaDB, with and without semi-synchronous replication. Beside them, the primary of a second fleet
@@ -45,6 +46,7 @@ from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_c
 from benchmarks.report import percentile, progress, report, report_value
 from benchmarks.writable import WritableWatch
 from tests.support.behind_haproxy import behind_haproxy
+from tests.support.engine_writer import writing_with_client
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.lab.replication import switch_gtid_off
@@ -59,7 +61,7 @@ _WARM_WRITES: Final = 200
 _OUTAGE_WITHIN_S: Final = 180.0
 _SPARE_BYTES: Final = 3 * 10**9  # For the replicas and the nodes.
 _AFTERWARDS_S: Final = 2.0
-_MODES: Final = ("kill", "stop", "leader", "vanish", "switchover", "positions", "haproxy", "telemetry")
+_MODES: Final = ("kill", "stop", "leader", "vanish", "switchover", "positions", "haproxy", "client", "telemetry")
 _SWITCHOVERS: Final = ("switchover", "positions")
 _PHASES: Final = ("suspect", "confirm", "decide", "register", "plan", "drain", "promote", "publish", "repoint")
 _FAIL: Final = {"stop": LabInstance.stop, "vanish": LabInstance.vanish}
@@ -240,7 +242,11 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
         load = await stack.enter_async_context(under_load(primary, setup.profile))
         watch = stack.enter_context(WritableWatch(tuple(fleet)))
         writer = stack.enter_context(Writer((primary, *fleet.replicas)))
-        routed = await stack.enter_async_context(behind_haproxy(suite, fleet)) if mode == "haproxy" else None
+        routed = None
+        if mode == "haproxy":
+            routed = (await stack.enter_async_context(behind_haproxy(suite, fleet))).writer
+        elif mode == "client":
+            routed = await stack.enter_async_context(writing_with_client(suite, fleet))
         await eventually(lambda: writer.count >= _WARM_WRITES, within=30)
         figures.usage.append(await read_usage(primary) | load)
         connected = primary.connect(account=primary.credentials.app, timeout_s=_OUTAGE_WITHIN_S)
@@ -265,7 +271,7 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
             figures.returned_writes.append(count)
             figures.returned_ms.append(seconds * 1e3)
         if routed is not None:
-            outage_ms = await eventually(lambda: routed.writer.outage_ms(primary.port), within=_OUTAGE_WITHIN_S)
+            outage_ms = await eventually(lambda: routed.outage_ms(primary.port), within=_OUTAGE_WITHIN_S)
             assert outage_ms is not None
             figures.routed_ms.append(outage_ms)
             figures.added_ms.append(outage_ms - outage.duration_ns / 1e6)
@@ -309,8 +315,8 @@ def _collect(figures: Figures, outage: Outage, recovery: recovery_pb2.Recovery, 
 def _report(figures: Figures, setup: Setup) -> None:
     mode, facts = setup.mode, {**figures.configuration, **median_usage(figures.usage), **setup.facts}
     report(BENCH, mode, "write_outage_ms", figures.outages_ms, **facts)
-    report(BENCH, mode, "write_outage_behind_haproxy_ms", figures.routed_ms, **facts)
-    report(BENCH, mode, "added_by_haproxy_ms", figures.added_ms, **facts)
+    report(BENCH, mode, f"write_outage_behind_{mode}_ms", figures.routed_ms, **facts)
+    report(BENCH, mode, f"added_by_{mode}_ms", figures.added_ms, **facts)
     report(BENCH, mode, "late_write_outage_ms", figures.late_ms, **facts)
     report(BENCH, mode, "writes_acknowledged_after_return", figures.returned_writes, **facts)
     report(BENCH, mode, "write_time_after_return_ms", figures.returned_ms, **facts)

@@ -113,7 +113,7 @@ async def test_the_wheel_has_typed_stubs_of_every_package_and_nothing_else(wheel
 
 
 async def test_stubs_import_without_the_product(python: Path) -> None:
-    modules = [f"primacy.{package}.v1.{package}_pb2_grpc" for package in PACKAGES]
+    modules = [f"primacy.{package}.v1.{package}_pb2_grpc" for package in PACKAGES] + ["primacy.client"]
     code, out, err = await run(str(python), "-c", f"import {', '.join(modules)}; print('ok')")
     assert (code, out.strip()) == (0, "ok"), err
 

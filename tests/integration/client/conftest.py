@@ -1,0 +1,16 @@
+"""Nodes whose responses a test chooses."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.integration.client.scripted_primary import ScriptedPrimaryService
+
+
+@pytest.fixture
+def nodes() -> Iterator[tuple[ScriptedPrimaryService, ScriptedPrimaryService]]:
+    """Two nodes that have no primary yet."""
+    with ScriptedPrimaryService() as first, ScriptedPrimaryService() as second:
+        yield first, second

@@ -1,0 +1,56 @@
+"""An engine follows the primary, although the former one stays writable."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+from primacy.client import PrimaryFollower
+from primacy.client.sqlalchemy import PrimaryChanged
+from sqlalchemy import text
+from sqlalchemy.exc import OperationalError
+
+from tests.integration.client.scripted_primary import ScriptedPrimaryService
+from tests.support.engine_writer import following_engine
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab
+
+PORT = text("SELECT @@port")
+
+
+@pytest.mark.mariadb
+async def test_no_connection_uses_the_former_primary(lab: Lab, nodes: tuple[ScriptedPrimaryService, ...]) -> None:
+    fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    old, new = fleet.primary, fleet.replicas[0]
+    node = nodes[0]
+    node.publish(old.endpoint, epoch=1, revision=1)
+
+    async def has_sessions(count: int) -> bool:
+        sessions = await old.query("SELECT id FROM information_schema.processlist WHERE user = 'app'")
+        return len(sessions) == count
+
+    with PrimaryFollower("shop", [node.endpoint]) as follower, contextlib.ExitStack() as stack:
+        follower.primary(60)
+        engine = following_engine(fleet, follower)
+        stack.callback(engine.dispose)
+        reading, writing, idle = (stack.enter_context(engine.connect()) for _ in range(3))
+        assert reading.scalar(PORT) == old.port
+        writing.execute(text("INSERT INTO writes (id, writer) VALUES (1, 'late')"))
+        idle.close()
+        await eventually(lambda: has_sessions(3), within=30)
+
+        node.publish(new.endpoint, epoch=2, revision=2)
+        await eventually(lambda: has_sessions(2), within=30, message="the idle connection is closed")
+        with engine.connect() as connection:
+            assert connection.scalar(PORT) == new.port
+        for use in (lambda: reading.scalar(PORT), writing.commit):
+            with pytest.raises(OperationalError) as error:
+                use()
+            assert isinstance(error.value.orig, PrimaryChanged)
+        await eventually(lambda: has_sessions(0), within=30)
+        assert await old.query("SELECT id FROM app.writes") == []
+
+        for connection in (reading, writing):
+            connection.rollback()
+            assert connection.scalar(PORT) == new.port
+            connection.invalidate()  # It belongs to the dropped pool, which would keep it until it is collected.
