@@ -25,6 +25,7 @@ _CONFIRM_S: Final = PROGRESS_S / 2
 """Shortest interval between two confirmations, and the time limit of one."""
 _UNCONFIRMED_S: Final = 2.5 * PROGRESS_S
 """Streams end after this time without a confirmation, so that an election, which fails one, does not end them."""
+_TERM_CHECK_S: Final = 0.05
 
 
 class QuorumCheck:
@@ -39,11 +40,23 @@ class QuorumCheck:
 
     async def confirm(self) -> None:
         """Apply everything that was committed before the call, or raise `NoLeader`."""
+        view = self._app.loop.view
+        term, barrier = view.leadership.term, asyncio.ensure_future(self._read_barrier())
+        try:
+            # A request to a frozen leader would wait for the commit timeout, while its successor publishes primaries.
+            while not (await asyncio.wait([barrier], timeout=_TERM_CHECK_S))[0]:
+                if view.leadership.term != term:
+                    raise NoLeader
+        finally:
+            barrier.cancel()
+        barrier.result()
+        self._confirmed_at = time.monotonic()
+
+    async def _read_barrier(self) -> None:
         try:
             await self._app.read_barrier()
         except NotLeader:  # This member has just lost its leadership, and a stream cannot be forwarded.
             raise NoLeader from None
-        self._confirmed_at = time.monotonic()
 
     async def require_recent(self) -> None:
         """Repeat the confirmation if it is due; raise `NoLeader` if the last successful one is too old."""
