@@ -8,9 +8,10 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs format lint breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs format lint lint-api breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release clean
 
 UV_VERSION := 0.13.8
+API_LINTER_VERSION := 2.1.0
 TOOLS := .tools
 UV := $(TOOLS)/bin/uv
 VENV := .venv
@@ -87,6 +88,20 @@ lint: setup breaking ## ruff, mypy --strict, import-linter, buf
 	@echo "==> mypy"; $(BIN)/mypy
 	@echo "==> import-linter"; $(BIN)/lint-imports
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
+
+API_LINTER := .cache/api-linter-$(API_LINTER_VERSION)/api-linter
+INTERNAL_PROTOS := %/raft.proto %/lease.proto %/journal.proto %/state.proto %/verdict.proto %/node_report.proto
+
+lint-api: $(API_LINTER) ## Check the public API with Google's api-linter; needs Go
+	@cd protos && ../$(API_LINTER) --config api-linter.yaml --output-format github --set-exit-status \
+	  $(filter-out $(INTERNAL_PROTOS),$(patsubst protos/%,%,$(wildcard protos/primacy/*/v1/*.proto)))
+
+# In a module of its own, because `go install` also needs the list of all versions, which not every proxy serves.
+$(API_LINTER):
+	@echo "==> building api-linter $(API_LINTER_VERSION)"
+	@mkdir -p $(@D) && cd $(@D) && echo 'module tools' > go.mod && \
+	  go mod edit -require github.com/googleapis/api-linter/v2@v$(API_LINTER_VERSION) && \
+	  go build -mod=mod github.com/googleapis/api-linter/v2/cmd/api-linter
 
 breaking: setup ## Refuse contract changes that break clients of the last release
 	@echo "==> buf breaking"

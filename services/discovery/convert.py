@@ -10,7 +10,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.discovery.core.history import HistoryEvent
-from services.discovery.core.model import DirectoryEntry, PoolState, Resolved, Status
+from services.discovery.core.model import DirectoryEntry, PoolState, Status
 from services.discovery.core.naming import HostName
 from services.discovery.core.selection import InstanceFilter
 from services.shared.runtime.mapping import duration_to_proto, mapping
@@ -70,7 +70,6 @@ event_to_proto, event_from_proto = mapping(HistoryEvent, pb.HistoryEvent, names=
 filter_from_proto = mapping(InstanceFilter, pb.InstanceFilter, without=("cluster",))[1]
 """Converts the filter of a request, apart from the cluster."""
 name_to_proto = mapping(HostName, pb.HostName, names={"canonical": "canonical_name", "problem": "error"})[0]
-resolved_to_proto = mapping(Resolved, pb.ResolveResponse, without=("endpoint",))[0]
 
 
 mapping(

@@ -6,8 +6,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Protocol
 
+from primacy.discovery.v1.discovery_pb2 import ResolveResponse
+
 from services.discovery.core.history import HistoryEvent, HistoryQuery
-from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult, Resolved
+from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult
 from services.discovery.core.naming import LookupResult
 from services.discovery.core.schedule import Slot
 from services.shared.topology.instance import Instance
@@ -104,7 +106,7 @@ class History(Protocol):
 class Resolver(Protocol):
     """Resolves host names."""
 
-    async def resolve(self, key: InstanceKey, *, connect: bool) -> Resolved:
+    async def resolve(self, key: InstanceKey, *, connect: bool) -> ResolveResponse:
         """Return the addresses of a host name, and whether its port accepts a connection.
 
         Raises:

@@ -15,8 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Final
 
-from services.discovery.core.model import NameNotResolved, Resolved
+from primacy.discovery.v1.discovery_pb2 import ResolveResponse
+
+from services.discovery.core.model import NameNotResolved
 from services.discovery.core.naming import LookupResult
+from services.shared.runtime.mapping import duration_to_proto
 from services.shared.topology.key import InstanceKey
 
 THREADS: Final = 4
@@ -37,26 +40,28 @@ class SystemResolver:
         self._timeout_s = timeout.total_seconds()
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="resolver")
 
-    async def resolve(self, key: InstanceKey, *, connect: bool) -> Resolved:
+    async def resolve(self, key: InstanceKey, *, connect: bool) -> ResolveResponse:
         """Return the addresses of a host name; see `ports.Resolver.resolve`."""
         answer = await self.look_up(key.host)
         if answer.problem:
             raise NameNotResolved(key.host, answer.problem)
         if not connect:
-            return Resolved(answer.addresses)
+            return ResolveResponse(addresses=answer.addresses)
         started = time.monotonic()
         try:
             async with asyncio.timeout(self._timeout_s):
                 # Connect to the returned addresses, because another lookup might return different ones.
                 _, writer = await asyncio.open_connection(answer.addresses[0], key.port)
         except TimeoutError:
-            return Resolved(answer.addresses, connected=False, error="no connection in time")
+            return ResolveResponse(addresses=answer.addresses, connected=False, error="no connection in time")
         except OSError as error:
             number = error.errno or 0
-            return Resolved(answer.addresses, connected=False, error_number=number, error=error.strerror or str(error))
-        latency = timedelta(seconds=time.monotonic() - started)
+            return ResolveResponse(
+                addresses=answer.addresses, connected=False, error_number=number, error=error.strerror or str(error)
+            )
+        latency = duration_to_proto(timedelta(seconds=time.monotonic() - started))
         writer.close()
-        return Resolved(answer.addresses, connected=True, connect_latency=latency)
+        return ResolveResponse(addresses=answer.addresses, connected=True, connect_latency=latency)
 
     async def look_up(self, host: str) -> LookupResult:
         """Return the result of a lookup; see `ports.Resolver.look_up`."""

@@ -17,7 +17,6 @@ from services.discovery.convert import (
     filter_from_proto,
     name_to_proto,
     refused_to_proto,
-    resolved_to_proto,
     status_to_proto,
 )
 from services.discovery.core.feed import ClusterSubscription, Revised
@@ -151,9 +150,8 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         key = key_from_request(request.instance, "instance")
         if request.connect and current_caller().role is Role.VIEWER:
             self._app.instance(key)  # Otherwise a viewer could scan ports of the network from this host.
-        resolved = await self._resolver.resolve(key, connect=request.connect)
-        response = pb.ResolveResponse(endpoint=key_to_proto(self._app.known_under(key)))
-        response.MergeFrom(resolved_to_proto(resolved))
+        response = await self._resolver.resolve(key, connect=request.connect)
+        response.endpoint = key_to_proto(self._app.known_under(key))
         return response
 
     async def ListNames(self, request: pb.ListNamesRequest, context: Context) -> pb.ListNamesResponse:

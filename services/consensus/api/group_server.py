@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
@@ -59,7 +60,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
             progress = not await loop.view.changed.wait_beyond(count, PROGRESS_S)
 
     async def AddMember(self, request: pb.AddMemberRequest, context: Any) -> pb.AddMemberResponse:
-        request_id = uuid_from_request(request.request_id, "request_id")
+        request_id = _request_id(request.request_id)
         member = convert.new_member_from_request(request.member, "member", request_id)
         member = replace(member, auto_promote=request.auto_promote)
         done = await self._changes.add(member, force=request.force, validate_only=request.validate_only)
@@ -71,19 +72,19 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         )
 
     async def PromoteMember(self, request: pb.PromoteMemberRequest, context: Any) -> pb.PromoteMemberResponse:
-        uuid_from_request(request.request_id, "request_id")
+        _request_id(request.request_id)
         member_id = convert.member_id_from_request(request.member_id)
         done = await self._changes.promote(member_id, force=request.force, validate_only=request.validate_only)
         return pb.PromoteMemberResponse(**_changed_to_proto(done))
 
     async def RemoveMember(self, request: pb.RemoveMemberRequest, context: Any) -> pb.RemoveMemberResponse:
-        uuid_from_request(request.request_id, "request_id")
+        _request_id(request.request_id)
         member_id = convert.member_id_from_request(request.member_id)
         done = await self._changes.remove(member_id, force=request.force, validate_only=request.validate_only)
         return pb.RemoveMemberResponse(**_changed_to_proto(done))
 
     async def UpdateMember(self, request: pb.UpdateMemberRequest, context: Any) -> pb.UpdateMemberResponse:
-        uuid_from_request(request.request_id, "request_id")
+        _request_id(request.request_id)
         done = await self._changes.update(
             convert.member_id_from_request(request.member.member_id, "member.member_id"),
             lambda known: convert.changed_member_from_request(request.member, known, request.update_mask.paths),
@@ -92,7 +93,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         return pb.UpdateMemberResponse(**_changed_to_proto(done))
 
     async def ReplaceMember(self, request: pb.ReplaceMemberRequest, context: Any) -> pb.ReplaceMemberResponse:
-        request_id = uuid_from_request(request.request_id, "request_id")
+        request_id = _request_id(request.request_id)
         replacement = await self._administration.replace_member(
             request_id,
             convert.member_id_from_request(request.old_member_id, "old_member_id"),
@@ -115,7 +116,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         return pb.RaiseGroupVersionResponse(version=version)
 
     async def RejoinMember(self, request: pb.RejoinMemberRequest, context: Any) -> pb.RejoinMemberResponse:
-        uuid_from_request(request.request_id, "request_id")
+        _request_id(request.request_id)
         problem = await self._rejoin.ask(force=request.force, validate_only=request.validate_only)
         return pb.RejoinMemberResponse(former_member_id=self._app.identity.member_id, problem=problem)
 
@@ -127,6 +128,11 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
             request.member_id, hold_s=hold_s, force=request.force, validate_only=request.validate_only
         )
         return pb.TransferLeadershipResponse(leader=convert.leader_to_proto(done.leader), term=done.term)
+
+
+def _request_id(text: str) -> str:
+    """Return the id of a request, a new one if it has none, or raise `InvalidField`."""
+    return uuid_from_request(text, "request_id") if text else str(uuid.uuid4())
 
 
 def _changed_to_proto(done: GroupChange) -> dict[str, Any]:

@@ -99,9 +99,9 @@ def _outcome(plan: recovery_pb2.Plan) -> Line:
 
 
 def _estimate(plan: recovery_pb2.Plan) -> list[Line]:
-    if not plan.HasField("estimated_time"):
+    if not plan.HasField("expected_outage"):
         return []
-    return [line(strong("time"), " ", f"about {duration_text(plan.estimated_time)} until writes are accepted")]
+    return [line(strong("time"), " ", f"about {duration_text(plan.expected_outage)} until writes are accepted")]
 
 
 def section(title: str, body: Sequence[Line]) -> list[Line]:

@@ -186,7 +186,7 @@ def _acknowledged(recovery: pb.Recovery) -> list[Line]:
             return []
         return [line(dim(f"not acknowledged: `primacy acknowledge {recovery.recovery_id} --comment …`"))]
     note = recovery.acknowledgement
-    return [line(strong("acknowledged"), f" by {note.owner} at {time_text(note.time)}: {note.comment}")]
+    return [line(strong("acknowledged"), f" by {note.owner} at {time_text(note.acknowledge_time)}: {note.comment}")]
 
 
 def _facts(recovery: pb.Recovery) -> list[Line]:

@@ -150,24 +150,6 @@ class Remembered:
     aliases: Mapping[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class Resolved:
-    """The result of a name resolution.
-
-    Attributes:
-        addresses: Its addresses, sorted.
-        connected: Whether a TCP connection succeeded; None = not tried.
-        connect_latency: Duration of the connection attempt; None = not tried, or failed.
-        error_number: Error number of the operating system; 0 = no error, or a timeout.
-    """
-
-    addresses: tuple[str, ...]
-    connected: bool | None = None
-    connect_latency: timedelta | None = None
-    error_number: int = 0
-    error: str = ""
-
-
 @dataclass
 class NameNotResolved(DomainError):
     """A host name has no address."""

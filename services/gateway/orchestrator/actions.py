@@ -115,6 +115,14 @@ def _below(method: str) -> Handler:
     return handler
 
 
+async def _move_below(asked: Asked) -> Any:
+    replica, _ = await asked.client.instance(asked.instance())
+    sibling, _ = await asked.client.instance(asked.instance(2))
+    if not {channel.source for channel in replica.channels} & {channel.source for channel in sibling.channels}:
+        raise BadRequest(f"{sibling.endpoint} is not a sibling of {replica.endpoint}; use relocate")
+    return await _single(asked, "Relocate", source=sibling.endpoint)
+
+
 def _pattern(asked: Asked) -> str:
     """Return the text that selects replicas. A regular expression would select none, so it is refused."""
     pattern = asked.query.get("pattern", "")
@@ -485,7 +493,7 @@ ACTIONS: Final[Mapping[str, Handler]] = {
     "relocate-below": _below("Relocate"),
     "move-gtid": _below("Relocate"),
     "move-below-gtid": _below("Relocate"),
-    "move-below": _below("MoveBelow"),
+    "move-below": _move_below,
     "move-up": _simple("MoveUp"),
     "repoint": _below("Repoint"),
     "make-co-master": _simple("MakeCoPrimary"),

@@ -141,6 +141,7 @@ change_plan_to_proto = mapping(
 )[0]
 _plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers": ""})[0]
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
+mapping(Acknowledgement, policy_pb2.Acknowledgement, names={"time": "acknowledge_time"})
 _recovery_to_proto, _recovery_from_proto = mapping(
     Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid"}
 )
@@ -168,7 +169,7 @@ def rehearsal_to_proto(plan: Plan) -> health_pb2.Rehearsal:
     return health_pb2.Rehearsal(
         candidate=message.chosen,
         promotable_replicas=sum(candidate.verdict is not CandidateVerdict.REFUSED for candidate in plan.candidates),
-        expected_outage=None if plan.estimated_time is None else message.estimated_time,
+        expected_outage=None if plan.expected_outage is None else message.expected_outage,
         loss=message.loss,
     )
 

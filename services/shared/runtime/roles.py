@@ -66,7 +66,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {
-        _O: "Relocate RelocateReplicas Repoint MoveUp MoveBelow MakeCoPrimary TakeSiblings Detach Reattach "
+        _O: "Relocate RelocateReplicas Repoint MoveUp MakeCoPrimary TakeSiblings Detach Reattach "
         "StartReplication StopReplication RestartReplication ResetReplica SkipTransaction ChangeDelay SetReadOnly "
         "EnableGtid DisableGtid InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas",
     },

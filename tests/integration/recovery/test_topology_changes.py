@@ -246,7 +246,7 @@ async def _moved_by_position(node_state: ChangeWorld, replica: LabInstance, sibl
     ended = asyncio.Event()
     writing = asyncio.create_task(_write(p, ended))
     try:
-        assert done(await node_state.change(ChangeKind.MOVE_BELOW, replica, sibling))
+        assert done(await node_state.change(ChangeKind.RELOCATE, replica, sibling))
         assert await source_of(replica) == sibling.port
         assert done(await node_state.change(ChangeKind.MOVE_UP, replica))
     finally:

@@ -112,7 +112,7 @@ RECOVERY = recovery_pb2.Recovery(
         recovery_pb2.PassedGate(name="lease", description="node1 leads", open=True),
         recovery_pb2.PassedGate(name="switch", description="passed by on request: off", open=False),
     ],
-    acknowledgement=policy_pb2.Acknowledgement(owner="ada", comment="seen", time=ago(0)),
+    acknowledgement=policy_pb2.Acknowledgement(owner="ada", comment="seen", acknowledge_time=ago(0)),
     steps=[
         recovery_pb2.Step(
             number=3,

@@ -8,6 +8,8 @@ from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
+from primacy.discovery.v1.discovery_pb2 import ResolveResponse
+
 from services.discovery.background_tasks import NameRefresher, WriteProber
 from services.discovery.core.frontier import IgnoreFilters
 from services.discovery.core.model import (
@@ -18,7 +20,6 @@ from services.discovery.core.model import (
     ProbeFailure,
     ProbeResult,
     Remembered,
-    Resolved,
 )
 from services.discovery.core.naming import LookupResult
 from services.discovery.core.schedule import LONG_S, NoSlot, Slot
@@ -151,11 +152,11 @@ class ScriptedResolver:
         self.asked: list[str] = []
         self._told: dict[str, asyncio.Event] = {}
 
-    async def resolve(self, key: InstanceKey, *, connect: bool) -> Resolved:
+    async def resolve(self, key: InstanceKey, *, connect: bool) -> ResolveResponse:
         answer = await self.look_up(key.host)
         if answer.problem:
             raise NameNotResolved(key.host, answer.problem)
-        return Resolved(answer.addresses)
+        return ResolveResponse(addresses=answer.addresses)
 
     async def look_up(self, host: str) -> LookupResult:
         self.asked.append(host)

@@ -170,6 +170,12 @@ async def test_request_that_would_do_something_else_is_refused(path: str, advice
     assert advice in response["Message"]
 
 
+async def test_move_below_refuses_a_server_that_is_no_sibling() -> None:
+    async with gateway(KnownFleet()) as (port, _):  # type: ignore[abstract]
+        response = (await fetch(port, "/api/move-below/db3/3306/db1/3306")).json
+    assert "db1:3306 is not a sibling of db3:3306" in response["Message"]
+
+
 async def test_relocate_replicas_lists_only_those_that_were_moved() -> None:
     instances = cluster_named("shop", 3)
     _, target, moved, undone = (instance.endpoint for instance in instances)

@@ -161,7 +161,7 @@ function progress(action) {
 }
 
 function fromRecoveryPlan({ plan }) {
-  const { refusal: code, refusalReason, chosen, loss, estimatedTime, steps, lostReplicas } = plan;
+  const { refusal: code, refusalReason, chosen, loss, expectedOutage, steps, lostReplicas } = plan;
   return {
     refusal: code,
     reason: refusalReason,
@@ -171,7 +171,7 @@ function fromRecoveryPlan({ plan }) {
     loss: !code && loss,
     facts: [
       ['New primary', shorten(chosen)],
-      ['No writes for', estimatedTime && `about ${span(duration(estimatedTime))}`],
+      ['No writes for', expectedOutage && `about ${span(duration(expectedOutage))}`],
       ['Will not follow', lostReplicas?.join(', ')],
     ],
   };

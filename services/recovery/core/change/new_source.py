@@ -54,16 +54,6 @@ def plan_move_up(context: ChangeContext) -> ChangePlan:
     return _moved(context, above.sources[0])
 
 
-def plan_move_below(context: ChangeContext) -> ChangePlan:
-    target = _target(context)
-    sources = set(context.instance.sources)
-    if not sources & set(context.answering(target).sources):
-        raise Refused(
-            ChangeRefusal.NOT_A_SIBLING, f"{target} is not a sibling of {context.request.instance}; use relocate"
-        )
-    return _moved(context, target)
-
-
 def plan_repoint(context: ChangeContext) -> ChangePlan:
     """Plan to re-point a replica to its source again, or to another name of the same source."""
     replica = context.instance

@@ -14,7 +14,6 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.RELOCATE_REPLICAS: new_source.plan_relocate_replicas,
     ChangeKind.REPOINT: new_source.plan_repoint,
     ChangeKind.MOVE_UP: new_source.plan_move_up,
-    ChangeKind.MOVE_BELOW: new_source.plan_move_below,
     ChangeKind.MAKE_CO_PRIMARY: new_source.plan_co_primary,
     ChangeKind.TAKE_SIBLINGS: new_source.plan_take_siblings,
     ChangeKind.TAKE_SOURCE: new_source.plan_take_source,

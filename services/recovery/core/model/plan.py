@@ -174,4 +174,4 @@ class Plan:
     refusal: PlanRefusal | None = None
     refusal_reason: str = ""
     interim: InstanceKey | None = None
-    estimated_time: timedelta | None = None
+    expected_outage: timedelta | None = None

@@ -82,7 +82,7 @@ def plan(
     first = decision.interim or decision.chosen
     promotes = first is not None and run.is_done(StepKind.PROMOTE)
     estimate = time_until_writes(steps, instance_of(snapshot, first), situation.failed) if first and promotes else None
-    return replace(decision, steps=steps, estimated_time=estimate)
+    return replace(decision, steps=steps, expected_outage=estimate)
 
 
 def _recovery(situation: Situation) -> Recovery:

@@ -309,10 +309,6 @@ def test_moves_by_place_find_their_target() -> None:
     up = planned(ALIVE, lower, running("b"), kind=ChangeKind.MOVE_UP)
     assert (up.target, up.steps[0].source) == (P, P)
     assert planned(ALIVE, running("a"), kind=ChangeKind.MOVE_UP).refusal is ChangeRefusal.NO_SOURCE_ABOVE
-    below = planned(ALIVE, running("a"), running("b"), kind=ChangeKind.MOVE_BELOW, target="b")
-    assert below.steps[0].source == key("b")
-    no_sibling = planned(ALIVE, lower, running("b"), kind=ChangeKind.MOVE_BELOW, target="p")
-    assert no_sibling.refusal is ChangeRefusal.NOT_A_SIBLING
 
 
 def test_stopped_replica_is_moved_and_started_and_that_is_said() -> None:
