@@ -350,6 +350,14 @@ def test_a_replica_that_still_follows_a_replaced_primary_is_told_to_rejoin() -> 
     assert (left.kind, left.remedy) == (A.REPLICA_NOT_RECEIVING, "`primacy rejoin db1:3306`")
 
 
+@pytest.mark.parametrize("io_state", [ThreadState.OFF, ThreadState.CONNECTING])
+def test_remedy_for_a_refused_login_begins_with_the_password(io_state: ThreadState) -> None:
+    (notice,) = notices(P, with_channel(R1, io_state=io_state, io_errno=1045, io_error="Access denied"), R2)
+    assert notice.kind is A.REPLICA_NOT_RECEIVING
+    assert "1045" in notice.seen
+    assert notice.remedy.startswith("store the current password in its channel")
+
+
 BELOW_R1 = a_replica(2, source=R1.key)
 BELOW_R2 = a_replica(3, source=R2.key)
 GALERA = GroupState("g", single_primary=False)

@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.analysis.core.kinds import FindingKind
-from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
+from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
@@ -310,14 +310,18 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
                 continue  # The problem is its source, which has its own notice.
             description = f"it still replicates from {source.key}, not from the new primary {view.cluster.primary}"
             remedy = f"`primacy rejoin {replica.key}`"
+        elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
+            description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
+            remedy = (
+                f"store the current password in its channel, or correct the account on {channel.source};"
+                f" then `primacy replication restart {replica.key}`"
+            )
         elif channel.io_state is ThreadState.OFF:
             description, remedy = "its IO thread is stopped", f"`primacy replication start {replica.key}`"
         else:
             error = f" (error {channel.io_errno}: {channel.io_error})" if channel.io_errno else ""
             description = f"it cannot connect to {channel.source}{error}"
-            remedy = (
-                f"check the network to {channel.source} and the account; or `primacy replication repoint {replica.key}`"
-            )
+            remedy = f"check the network to {channel.source}; or `primacy replication repoint {replica.key}`"
         yield Seen(replica.key, description, remedy)
 
 
