@@ -12,6 +12,7 @@ x-mysqld: &mysqld
     test: ["CMD-SHELL", "mysql -h 127.0.0.1 -uroot -pstaging-only -e 'SELECT 1' >/dev/null 2>&1"]
     interval: 5s
     timeout: 10s
+    retries: 30
     start_period: 10m
 
 x-discovery: &discovery

@@ -8,10 +8,11 @@ x-service: &service
   stop_grace_period: 15s
   extra_hosts: ["host.docker.internal:host-gateway"]
 
+# Each check starts Python. `up --wait` fails at the first unhealthy container, so a busy host gets five minutes.
 x-healthcheck: &healthcheck
-  interval: 15s
-  timeout: 10s
-  retries: 4
+  interval: 30s
+  timeout: 30s
+  retries: 10
   start_period: 5m
 
 x-consensus: &consensus
