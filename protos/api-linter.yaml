@@ -47,8 +47,7 @@
     # An enum stands beside the message that uses it.
     - core::0191::file-layout
 
-    # Java's defaults are valid, and a team can choose its own package with buf's managed mode.
-    - core::0191::java-outer-classname
+    # Java's default package is valid, and a team can choose its own package with buf's managed mode.
     - core::0191::java-package
 
 # `arguments` is reserved only as a variable of JavaScript, not as a property.
