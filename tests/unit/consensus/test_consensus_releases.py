@@ -59,7 +59,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "844dd43ec07ef8b2cdc354074b823fe9"
+DIGEST = "970aff4f9a8ccbc71c5c19e8ecf3d522"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

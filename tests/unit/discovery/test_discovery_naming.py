@@ -156,7 +156,8 @@ async def test_every_resolver_answers_with_addresses_or_a_reason(make: MakeResol
     failed = await resolver.look_up("nowhere.invalid")
     assert failed.addresses == ()
     assert failed.problem
-    assert (await resolver.resolve(InstanceKey("localhost", 1), connect=False)).addresses == found.addresses
+    resolved = await resolver.resolve(InstanceKey("localhost", 1), connect=False)
+    assert tuple(resolved.addresses) == found.addresses
     with pytest.raises(NameNotResolved):
         await resolver.resolve(InstanceKey("nowhere.invalid", 1), connect=False)
 
