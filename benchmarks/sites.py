@@ -159,7 +159,12 @@ async def _await_protection(sites: Sites, *, accepts_loss: bool = False) -> None
         rows = {write.row for write in sites.ledger.since(since) if write.routed and write.server == primary.endpoint}
         return all([rows & await server.rows() for server in sites.servers])
 
-    await eventually(is_protected, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+    try:
+        await eventually(is_protected, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+    except AssertionError:
+        newest, *_ = await sites.call(Api.recoveries)
+        progress((await sites.command(f"recoveries {newest.recovery_id}")).out)
+        raise
 
 
 async def _set_policy(sites: Sites, options: str) -> None:
