@@ -48,6 +48,7 @@ _OUTAGE_NS: Final = 2_000_000_000
 def main() -> int:
     """Run the playground; return the exit code."""
     narrator = Narrator()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell starts background jobs with SIGINT ignored.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
         asyncio.run(_run(narrator))
