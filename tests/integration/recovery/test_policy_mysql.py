@@ -150,5 +150,5 @@ async def test_observe_and_advise_send_no_changing_statement_whoever_asks(tmp_pa
             records = await eventually(recorded, within=10, message=suite.logs)
             assert {each.reason for each in records if "Start" in each.method} == {"POLICY"}
             assert {each.caller for each in records} == {f"unix:{getpass.getuser()}"}
-            former = json.loads(records[-1].replaced)
+            former = json.loads(records[-1].replaced)["policy"]
             assert (former["mode"], former["written"]["owner"]) == ("MODE_OBSERVE", "ada")
