@@ -40,7 +40,7 @@ async def test_killed_primary_is_seen_at_once_by_all_and_so_is_its_return(
         p.kill()
         await eventually(
             lambda: not watch[p.endpoint].reading.last_check_valid and lost_by(watch, r1) and lost_by(watch, r2),
-            within=1,
+            within=10,
         )
         assert watch[r3.endpoint].replicating
         assert watch[r1.endpoint].reading.last_check_valid

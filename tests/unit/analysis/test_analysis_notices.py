@@ -423,6 +423,13 @@ def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primar
     assert all(each.remedy.endswith(f"`primacy rejoin {each.instance}`") for each in told)
 
 
+@pytest.mark.parametrize(("last", "command"), [(5, "rejoin"), (6, "rebuild")])
+def test_stranded_replica_with_lost_transactions_needs_a_rebuild(last: int, command: str) -> None:
+    servers = executed(P, f"{THEIRS}:1-5"), executed(STRANDED, f"{THEIRS}:1-{last}"), R2, FENCED
+    (stranded,) = [notice for notice in notices(*servers) if notice.kind is A.REPLICA_STRANDED]
+    assert stranded.remedy.startswith(f"`primacy {command} db1:3306`")
+
+
 def test_a_replica_of_two_clusters_is_not_stranded_when_only_one_of_them_is_known() -> None:
     (other,) = a_replica(1, source=InstanceKey("elsewhere", 3306)).channels
     assert A.REPLICA_STRANDED not in found(P, replace(STRANDED, channels=(*STRANDED.channels, other)), FENCED)

@@ -16,6 +16,7 @@ from typing import Final
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
+from services.shared.mysql.extra_transactions import extra_of
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -309,7 +310,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
             if not _was_replaced(source, view):
                 continue  # The problem is its source, which has its own notice.
             description = f"it still replicates from {source.key}, not from the new primary {view.cluster.primary}"
-            remedy = f"`primacy rejoin {replica.key}`"
+            remedy = _way_back(replica, source, view)
         elif channel.io_errno in ACCOUNT_ERRORS:  # The error remains when the thread is stopped.
             description = f"{channel.source} has refused its login (error {channel.io_errno}: {channel.io_error})"
             remedy = (
@@ -361,7 +362,14 @@ def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: C
         why, first = f"receives nothing from the primary {primary.key}", f"repair replication at {end}, or "
     through = "" if end in view.sources[replica.key] else f" through {view.sources[replica.key][0]}"
     description = f"it replicates from {end}{through}, which {why}: its data is out of date, even if it reports no lag"
-    return Seen(replica.key, description, f"{first}`primacy rejoin {replica.key}`")
+    return Seen(replica.key, description, f"{first}{_way_back(replica, top, view)}")
+
+
+def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
+    """Return how a replica gets below the primary; a former primary may have sent it transactions that were lost."""
+    if upstream is not None and _was_replaced(upstream, view) and view.primary and extra_of(replica, view.primary):
+        return f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
+    return f"`primacy rejoin {replica.key}`"
 
 
 def lagging(view: ClusterView) -> Iterator[Seen]:
