@@ -101,10 +101,15 @@ services:
 
   # Routes applications to the cluster with the name `staging`.
   haproxy:
-    image: ${HAPROXY_IMAGE:-haproxy:3.0}
+    image: primacy-haproxy:local
+    pull_policy: never
+    build:
+      context: compose
+      dockerfile: haproxy.Dockerfile
+      args:
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim-bookworm}
     command: ["haproxy", "-W", "-db", "-f", "/etc/primacy/haproxy.cfg"]
     restart: unless-stopped
-    stop_signal: SIGTERM  # The image's signal waits for all sessions to end.
     networks: [primacy]
     volumes:
       - ./compose/haproxy.cfg:/etc/primacy/haproxy.cfg:ro
