@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from services.consensus.core.raft.model import Configuration, MemberKind, RaftMember, configuration_of
@@ -154,8 +154,12 @@ def test_any_history_gives_the_same_on_every_member(
     assert script.machine.mark == twin.machine.mark, "I5, I14: same entries, same digest"
 
 
+CONTRADICTORY = registry.set_policy(Origin("q1", "a"), "instance:db1:3306", "", "lossless", None, 1, 0, "wait", 0, None)
+
+
 @settings(max_examples=100)
 @given(HISTORIES)
+@example([(CONTRADICTORY, 0), (CONTRADICTORY, 0)])
 def test_request_id_takes_effect_at_most_once(history: list[tuple[Command | Configuration | None, int]]) -> None:
     script = Script()
     answers: dict[tuple[str, bytes], Any] = {}

@@ -61,10 +61,15 @@ def decode_answer(text: str) -> StoredAnswer:
     kind, *values = json.loads(text)
     if kind == Item.__name__:
         return msgspec.convert(values[0], Item)
-    answer: StoredAnswer = (
-        PublishedPrimary.from_row(*values) if kind == PublishedPrimary.__name__ else _VALUES[kind](*values)
-    )
-    return answer
+    if kind == PublishedPrimary.__name__:
+        return PublishedPrimary.from_row(*values)
+    error: DomainError = _VALUES[kind](*map(_with_tuples, values))
+    return error
+
+
+def _with_tuples(value: object) -> object:
+    """Return a value of JSON with its lists as the tuples that were encoded."""
+    return tuple(map(_with_tuples, value)) if isinstance(value, list) else value
 
 
 Effect = Callable[[], tuple[tuple[Change, ...], StoredAnswer]]
