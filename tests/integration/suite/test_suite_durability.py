@@ -119,8 +119,9 @@ async def test_strict_durability_is_established_kept_and_lowered(lab: Lab, tmp_p
         for server in fleet:
             server.kill()
         await eventually(lambda: not any(server.running for server in fleet), within=10)
-        option_file = ["--read-only=ON"] if flavor is Flavor.MARIADB else []
-        await asyncio.gather(*(server.start(*option_file) for server in fleet))
+        read_only = "--read-only=ON"  # The lab starts MySQL with `--no-defaults`, which ignores persisted variables.
+        await far.start(read_only)  # A replica that starts before its primary may rightly be promoted.
+        await asyncio.gather(p.start(read_only), near.start(read_only))
         await cluster.until(lambda: is_writable(far))
         assert (await semi_sync(far))["enabled"] == "ON"
         assert not await is_writable(p)
