@@ -177,8 +177,9 @@ fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10
 release: setup ## Make a release: make release VERSION=1.0.0 (changelog, commit, tag, wheels in dist/)
 	@[[ "$(VERSION)" =~ ^[0-9]+\.[0-9]+\.[0-9]+$$ ]] || { echo "VERSION=1.2.3" >&2; exit 2; }
 	@test -z "$$(git status --porcelain)" || { echo "commit your changes first" >&2; exit 1; }
+	@grep -qx '## Unreleased' CHANGELOG.md || { echo "list the changes under '## Unreleased' in CHANGELOG.md first" >&2; exit 1; }
 	@$(UV) version --quiet --frozen $(VERSION) && $(UV) version --quiet --frozen --project protos $(VERSION) && $(UV) lock --quiet
-	@$(UV) tool run --quiet towncrier@25.8.0 build --yes --version $(VERSION)
+	@sed -i "s/^## Unreleased$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
 	@git add --all && git commit --quiet --message "Release $(VERSION)" && git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)"
 	@rm -rf dist && $(UV) build --quiet --wheel --out-dir dist && $(UV) build --quiet --wheel --out-dir dist protos
 	@echo "tagged v$(VERSION); wheels are in dist/. Image: docker build --tag primacy:$(VERSION) . Then: git push --follow-tags"

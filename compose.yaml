@@ -1,4 +1,4 @@
-# Three nodes of five services each, HAProxy and the command line, for staging: docs/staging.md. There is no TLS, and
+# Three nodes of five services each, HAProxy and the command line, for staging: docs/tutorials/staging.md. There is no TLS, and
 # ports are published on loopback only. `.env` lists the variables, and adds the MySQL servers of compose.topology.yaml.
 
 x-service: &service

@@ -1,4 +1,4 @@
-"""`python -m tests.staging docker compose`: run the Compose environment as docs/staging.md describes it.
+"""`python -m tests.staging docker compose`: run the Compose environment as docs/tutorials/staging.md describes it.
 
 An application on the host writes and reads through HAProxy after the first start, a failover, a rejoin, and `down` and
 `up`. The project has a name and ports of its own, and is removed with its volumes at the end.

@@ -1,5 +1,5 @@
-# Alerts display the verdict of docs/health.md: 0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical.
-# docs/alerts.md says what to do, and how to set the addresses in the links.
+# Alerts display the verdict of docs/concepts/health.md: 0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical.
+# docs/how-to/alerts.md says what to do, and how to set the addresses in the links.
 groups:
   - name: primacy-verdict
     rules:
@@ -22,7 +22,7 @@ groups:
             {{ range printf "max by (condition, reason) (primacy_recovery_cluster_condition{cluster_id=%q}) > 1" $labels.cluster_id
             | query | sortByLabel "condition" }}{{ .Labels.condition }}: {{ .Labels.reason }}. {{ end }}
           console_url: &cluster_page '{{ or $externalLabels.primacy_console "http://127.0.0.1:14056" }}/#/cluster/{{ $labels.cluster_id }}'
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacyclustercritical'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyclustercritical'
       - alert: PrimacyClusterUnhealthy
         expr: >-
           (primacy:cluster_verdict > 1 < 4) unless
@@ -33,7 +33,7 @@ groups:
           summary: "Cluster {{ $labels.cluster }} is not healthy."
           description: *cluster_conditions
           console_url: *cluster_page
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacyclusterunhealthy'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyclusterunhealthy'
       - alert: PrimacyGroupCritical
         expr: primacy:group_verdict == 4
         for: 10s
@@ -43,7 +43,7 @@ groups:
           description: &group_conditions >-
             {{ range query "max by (condition, reason) (primacy_recovery_group_condition) > 1"
             | sortByLabel "condition" }}{{ .Labels.condition }}: {{ .Labels.reason }}. {{ end }}
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacygroupcritical'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacygroupcritical'
       - alert: PrimacyGroupUnhealthy
         expr: primacy:group_verdict > 1 < 4
         for: 1m
@@ -51,14 +51,14 @@ groups:
         annotations:
           summary: "The group of primacy's nodes is not healthy."
           description: *group_conditions
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacygroupunhealthy'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacygroupunhealthy'
       - alert: PrimacyNoVerdict
         expr: absent(primacy_recovery_group_verdict)
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "No node of primacy reports a verdict."
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacynoverdict'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacynoverdict'
   - name: primacy-trends
     rules:
       - alert: PrimacyLeaderChanges
@@ -66,18 +66,18 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The leader changes often."
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacyleaderchanges'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyleaderchanges'
       - alert: PrimacySlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(primacy_consensus_persist_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: {severity: info}
         annotations:
           summary: "The store of {{ $labels.instance }} needs more than 100 ms for one write in a hundred."
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacyslowdisk'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyslowdisk'
       - alert: PrimacyEvenVoters
         expr: max(primacy_consensus_voters) % 2 == 0
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "The group has an even number of voters."
-          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/alerts.md#primacyevenvoters'
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyevenvoters'

@@ -6,11 +6,12 @@ import re
 from pathlib import Path
 from typing import Final
 
+from docs.reference.wrap import WRITTEN_PAGES
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, Task, grant_statement, required_privileges
 
 _ROOT: Final = Path(__file__).parents[2]
-GRANTING_FILES: Final = (*sorted(_ROOT.glob("docs/*.md")), *sorted(_ROOT.glob("compose/mysql/*.sql")))
+GRANTING_FILES: Final = (*WRITTEN_PAGES, *sorted(_ROOT.glob("compose/mysql/*.sql")))
 
 _TASKS: Final = {"primacy_reader": READER_TASKS, "primacy": RECOVERY_TASKS}
 _MYSQL: Final = Dialect.of_session("8.4.0")

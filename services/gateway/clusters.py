@@ -1,7 +1,7 @@
 """Follows the clusters that load balancers ask about: their members, and whether their primary may receive writes.
 
 While this node has a leader, the directory decides. Without one, the other nodes may be replacing the primary, so its
-replicas are probed. See `docs/safety.md#routing-without-a-leader`.
+replicas are probed. See `docs/concepts/safety.md#routing-without-a-leader`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _TOLERATED_SHARE: Final = 0.7
 
 
 class Standing(enum.StrEnum):
-    """What a gateway knows about a published primary. `docs/http.md#the-stream-of-routes` explains the values."""
+    """What a gateway knows about a published primary; see `docs/reference/http.md#the-stream-of-routes`."""
 
     REPLACED = "replaced"
     CURRENT = "current"

@@ -1,6 +1,6 @@
 """Decides from the readings of discovery whether a primary is still followed, and which replicas can be read. Pure.
 
-See `docs/safety.md#routing-without-a-leader`.
+See `docs/concepts/safety.md#routing-without-a-leader`.
 """
 
 from __future__ import annotations

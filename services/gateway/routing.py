@@ -1,6 +1,6 @@
 """Answers load balancers from memory: health checks of single instances, and a stream with the routes of clusters.
 
-`docs/http.md#load-balancers` describes both.
+`docs/reference/http.md#load-balancers` describes both.
 """
 
 from __future__ import annotations

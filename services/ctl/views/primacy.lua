@@ -1,6 +1,6 @@
 -- Made by `primacy routing haproxy-script`. Enables the servers to which the gateways of primacy route applications.
 --
--- One task per gateway reads its stream of routes (docs/http.md, "The stream of routes"). Servers change only when a
+-- One task per gateway reads its stream of routes (docs/reference/http.md, "The stream of routes"). Servers change only when a
 -- report arrives, so they keep their state while no gateway responds.
 -- There are no locks: HAProxy runs one task at a time, and `tune.lua.forced-yield` lets each finish its line.
 

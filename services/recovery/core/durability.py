@@ -1,6 +1,6 @@
 """The desired semi-synchronous settings of each server, and what the registry remembers of a cluster. Pure.
 
-`desired` is the one source for promotions, reopenings, rejoins and the reconciliation. See `docs/durability.md`.
+`desired` is the one source for promotions, reopenings, rejoins and the reconciliation. See `docs/how-to/durability.md`.
 """
 
 from __future__ import annotations

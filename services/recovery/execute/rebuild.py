@@ -50,7 +50,7 @@ def prepare(work: Work[AttachCommand]) -> StepResult:
     if step.source is not None and plugins:
         grants = [str(next(iter(row.values()))) for row in work.session.query("SHOW GRANTS")[0]]
         if lacking := missing_privileges(grants, [Task.CLONE], work.session.dialect):
-            return work.failed(f"primacy's account lacks {', '.join(lacking)} there: see docs/rebuild.md")
+            return work.failed(f"primacy's account lacks {', '.join(lacking)} there: see docs/how-to/rebuild.md")
         with work.settings.session(step.source) as donor:  # A clone requires every plugin of the donor.
             plugins |= _active_plugins(donor) & PLUGIN_LIBRARIES.keys()
     if absent := sorted(plugins - _active_plugins(work.session)):

@@ -1,4 +1,4 @@
-"""What a durability requires of servers, and whether it is in force; see `docs/durability.md`. Pure."""
+"""What a durability requires of servers, and whether it is in force; see `docs/how-to/durability.md`. Pure."""
 
 from __future__ import annotations
 

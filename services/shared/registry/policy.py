@@ -32,7 +32,7 @@ class Mode(enum.Enum):
 
 
 class Durability(enum.Enum):
-    """How commits are protected, from least to most; see `docs/durability.md`."""
+    """How commits are protected, from least to most; see `docs/how-to/durability.md`."""
 
     ASYNC = "async"
     SEMI_SYNC = "semi_sync"

@@ -132,7 +132,7 @@ class ServiceSettings(BaseSettings):
     tls_ca_file: Path | None = None
     """CA certificates that must have signed the certificates of peers and clients, PEM."""
     roles_file: Path | None = None
-    """JSON file with the roles of callers, needed with TLS: `docs/security.md`. None: no caller has one."""
+    """JSON file with the roles of callers, needed with TLS: `docs/how-to/security.md`. None: no caller has one."""
     audit_log: AuditTarget = ""
     """File that gets a line for each call that changes something; `syslog` or `syslog:HOST:PORT` = syslog. Empty: none.
     Every call is in the log of the service and in the group's audit log as well."""

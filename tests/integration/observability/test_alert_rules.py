@@ -52,7 +52,7 @@ def test_alert_names_cluster_and_cause_and_links_to_their_pages(tmp_path: Path) 
             "summary": "Writes to cluster shop are refused or lost, or may be.",
             "description": "Writable: dead-primary. ",
             "console_url": "https://node1/#/cluster/c1",
-            "runbook_url": "https://wiki/alerts.md#primacyclustercritical",
+            "runbook_url": "https://wiki/how-to/alerts.md#primacyclustercritical",
         },
     }
     check_alerts(
@@ -66,4 +66,4 @@ def test_alert_names_cluster_and_cause_and_links_to_their_pages(tmp_path: Path) 
 @pytest.mark.parametrize("name", alerts())
 def test_each_alert_has_a_page_that_says_what_to_do(name: str) -> None:
     assert alerts()[name]["annotations"]["runbook_url"].endswith(f"/alerts.md#{name.lower()}")
-    assert f"\n## {name}\n" in (REPOSITORY / "docs" / "alerts.md").read_text(encoding="utf-8")
+    assert f"\n## {name}\n" in (REPOSITORY / "docs/how-to/alerts.md").read_text(encoding="utf-8")

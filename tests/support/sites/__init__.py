@@ -1,4 +1,4 @@
-"""Three data centres made of network namespaces, installed as `docs/install.md` describes. Needs root.
+"""Three data centres made of network namespaces, installed as `docs/how-to/install.md` describes. Needs root.
 
 async with deploy(Layout("pair", "p@dc1 -> r1@dc2")) as sites:
     with sites.network.cut_off(subnet("dc1")):

@@ -1,4 +1,4 @@
-"""A node of primacy with the settings of `docs/install.md`: its own host, TLS, and a user that is not root."""
+"""A node of primacy with the settings of `docs/how-to/install.md`: its own host, TLS, and a user that is not root."""
 
 from __future__ import annotations
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import typer
 
+from docs.reference.wrap import WRITTEN_PAGES
 from services.ctl.app import app
 
 ROOT = Path(__file__).parents[3]
@@ -72,7 +73,7 @@ def test_commands_in_messages_remedies_and_help_can_be_run() -> None:
 
 def test_commands_in_pages_exist_with_their_options() -> None:
     problems = {}
-    for page in (ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("changelog.d/*.md")):
+    for page in (ROOT / "README.md", *WRITTEN_PAGES):
         text = page.read_text(encoding="utf-8")
         lines = [command for block in FENCED.findall(text) for command in LINE.findall(block)]
         for command in (*lines, *INLINE.findall(text)):

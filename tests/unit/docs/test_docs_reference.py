@@ -14,7 +14,7 @@ from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.values import ALL_SERVICES
 
 ROOT = HERE.parents[1]
-WRITTEN = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+WRITTEN = [ROOT / "README.md", *wrap.WRITTEN_PAGES]
 SETTING = re.compile(r"PRIMACY_(?:ALL|DISCOVERY|ANALYSIS|RECOVERY|CONSENSUS|CTL)_[A-Z_]*[A-Z]")
 
 

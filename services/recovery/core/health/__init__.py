@@ -1,1 +1,1 @@
-"""The rules of the verdict on health; `docs/health.md` explains them. Pure."""
+"""The rules of the verdict on health; `docs/concepts/health.md` explains them. Pure."""

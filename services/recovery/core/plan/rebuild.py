@@ -35,8 +35,8 @@ def plan_rebuild(situation: Situation) -> Plan:
     clones = not (dialect.mariadb or dialect.version < _FIRST_CLONE or situation.policy.rebuild_by_hook)
     if not clones and not situation.rebuild_hook:
         reason = (
-            f"the copy to {server.key} needs a `rebuild` hook, see docs/rebuild.md; or restore it from a backup after"
-            f" `primacy errant export {server.key}`, then `primacy rejoin {server.key}`"
+            f"the copy to {server.key} needs a `rebuild` hook, see docs/how-to/rebuild.md; or restore it from a"
+            f" backup after `primacy errant export {server.key}`, then `primacy rejoin {server.key}`"
         )
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
     donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))

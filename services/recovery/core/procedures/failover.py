@@ -2,9 +2,9 @@
 
     fence + freeze -> choose -> drain -> catch up -> promote -> publish -> re-point -> verify
 
-The guards (`docs/safety.md`) are checked with new readings right before the promotion. The procedure only removes what
-they would object to. Whenever a candidate fails or a guard objects, it starts again from the top with what it knows by
-then. Any failure before the promotion is rolled back.
+The guards (`docs/concepts/safety.md`) are checked with new readings right before the promotion. The procedure only
+removes what they would object to. Whenever a candidate fails or a guard objects, it starts again from the top with what
+it knows by then. Any failure before the promotion is rolled back.
 """
 
 from __future__ import annotations

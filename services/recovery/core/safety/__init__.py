@@ -1,1 +1,1 @@
-"""The invariants of `docs/safety.md`, one module each. Pure."""
+"""The invariants of `docs/concepts/safety.md`, one module each. Pure."""

@@ -1,8 +1,8 @@
 """The loss of a failover: which acknowledged transactions the new primary may lack. Pure.
 
 `expected_loss` is the claim at the promotion, and `actual_loss` corrects it when the old primary has returned. What
-cannot be proven is unknown, and unknown is not zero. `docs/safety.md#the-stated-loss` has the two proofs and their
-assumptions.
+cannot be proven is unknown, and unknown is not zero. `docs/concepts/safety.md#the-stated-loss` has the two proofs and
+their assumptions.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """No avoidable loss: no operation abandons or deletes a transaction that a reachable server still has. Pure.
 
 A transaction counts whether it is executed or only received. The only exception is a loss that the record states and
-that policy has allowed. See `docs/safety.md#no-avoidable-loss`.
+that policy has allowed. See `docs/concepts/safety.md#no-avoidable-loss`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Single writer: no operation enables writes on a server while another member of its cluster may accept writes. Pure.
 
-`possible_writers` is the only place that decides this. See `docs/safety.md#single-writer`.
+`possible_writers` is the only place that decides this. See `docs/concepts/safety.md#single-writer`.
 """
 
 from __future__ import annotations
