@@ -525,6 +525,18 @@ class ResetReplica(Operation, frozen=True):
         return True
 
 
+class ResetRelayLog(Operation, frozen=True):
+    """Deletes the relay log and the file positions of a stopped channel, which keeps its source and its account."""
+
+    channel: str = ""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (str(dialect.reset_replica(self.channel)),)
+
+    def discards_relay_log(self, before: Instance) -> bool:
+        return True
+
+
 class SkipEventGroup(Operation, frozen=True):
     """Makes a stopped applier without GTID skip its next transaction."""
 

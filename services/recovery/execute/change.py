@@ -21,6 +21,7 @@ from services.recovery.core.operations import (
     Operation,
     PositionOf,
     SetReadOnly,
+    StartReplica,
     StartReplicaUntil,
     Wait,
     WaitForPosition,
@@ -32,6 +33,7 @@ from services.recovery.core.positions import applied_all
 from services.recovery.core.replicate_from import changed_settings
 from services.recovery.execute.applier import has_reached
 from services.recovery.execute.queries import Credentials, end_of_log, read_server, read_settings
+from services.recovery.execute.relay_log import is_damaged, renew_relay_log
 from services.recovery.execute.replicas import await_replicating
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, thread_errors
@@ -79,6 +81,18 @@ def change(work: AnyWork) -> StepResult:
     return work.done(outcome)
 
 
+def _start(work: AnyWork, start: StartReplica) -> None:
+    """Start a channel; one that uses GTIDs gets a new relay log if its own is damaged."""
+    try:
+        work.send_all((start,))
+    except StepFailed as failed:
+        channel = channel_named(read_settings(work.session, work.read()), start.channel)
+        if not is_damaged(failed) or channel is None or not channel.gtid_positioning:
+            raise
+        renew_relay_log(work, channel)
+        work.send_all((start,))
+
+
 def _send(work: AnyWork, operation: Operation) -> None:
     """Send an operation with the position or the password that it needs."""
     match operation:
@@ -88,6 +102,8 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation.at(_position(work, operation.position_of)))
         case ChangeSource() if operation.config.password is not None:
             work.send(operation, password=_password(work, operation))
+        case StartReplica():
+            _start(work, operation)
         case SetReadOnly():
             work.limit_lock_waits(_LOCK_TIMEOUT)
             work.send(operation)

@@ -20,6 +20,7 @@ from services.recovery.core.positions import channel_from
 from services.recovery.core.replicate_from import configured_delay
 from services.recovery.execute.promotion import disable_wait
 from services.recovery.execute.queries import ReplicationAccount, applier_activity, read_server
+from services.recovery.execute.relay_log import is_damaged
 from services.recovery.execute.replicas import await_connected, set_replica_side
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, thread_errors
 from services.recovery.execute.switchover import copied_channel, has_executed, release_as_replica
@@ -29,8 +30,6 @@ from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-_DAMAGED: Final = (29, 1201, 1371, 1380, 1871, 1872)
-"""The relay log, its index or the metadata of a channel cannot be opened, as after a power cut or a clone."""
 _TRIAL: Final = timedelta(seconds=5)
 """How long an applier with a backlog is watched."""
 
@@ -49,10 +48,10 @@ def attach(work: Work[AttachCommand]) -> StepResult:
         try:
             kept_out = _repoint(work, state, source) if state.channels else _create_channel(work, state, source)
         except StepFailed as failed:
-            if failed.refusal is None or failed.refusal.number not in _DAMAGED:
+            if not is_damaged(failed):
                 raise
-            reset = sequences.remove_channels(state) or (ResetReplica(),)
-            kept_out = _create_channel(work, state, source, reset)
+            # Not `renew_relay_log`: a clone or a damaged `master.info` may have left a channel without an account.
+            kept_out = _create_channel(work, state, source, sequences.remove_channels(state) or (ResetReplica(),))
     result = await_connected(work, source, None)
     if result.done and (problem := _why_not_applying(work, state, source)):
         result = work.failed(problem)

@@ -293,6 +293,12 @@ class Dialect:
         """Start applying. None: all channels."""
         return self._verb("START", " SQL_THREAD", channel)
 
+    def reset_replica(self, channel: str = "") -> Statement:
+        """Delete the relay logs of a stopped channel."""
+        if self.mariadb:
+            return Statement(f"RESET SLAVE {literal(channel)}")
+        return Statement(f"RESET {self._replica} FOR CHANNEL {literal(channel)}")
+
     def reset_replica_all(self, channel: str = "") -> Statement:
         """Remove a stopped channel and its relay logs."""
         if self.mariadb:

@@ -25,6 +25,7 @@ from tests.support.recovery.lab_world import insert, is_writable, rows
 from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(400)
+FLAVORS = [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor]
 
 
 async def run(suite: Suite, line: str) -> Done:
@@ -103,7 +104,7 @@ async def managed(fleet: Fleet, directory: Path, *others: LabInstance) -> AsyncI
         yield suite
 
 
-@pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
+@pytest.mark.parametrize("flavor", FLAVORS)
 async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path: Path) -> None:
     source = "source" if flavor is Flavor.MYSQL else "master"
     options = (f"--rpl-semi-sync-{source}-timeout=86400000", f"--rpl-semi-sync-{source}-wait-point=AFTER_SYNC")
@@ -150,6 +151,30 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
             await eventually(lambda: is_healthy(suite), within=40)
 
 
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_start_replaces_a_relay_log_that_a_power_cut_has_damaged(flavor: Flavor, tmp_path: Path) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r", flavor=flavor)
+        p, r = fleet
+        await insert(p, 1)
+        await fleet.caught_up()
+        async with Suite(fleet, tmp_path, nodes=1) as suite:
+            await suite.settled(fleet)
+            assert (await run(suite, f"replication delay {r.endpoint} 1s")).code == 0
+            await r.shutdown()
+            for relay_log in r.data.glob("*relay*.0*"):
+                relay_log.unlink()
+            await r.start("--read-only", "--relay-log-recovery=OFF", "--skip-slave-start")
+            await insert(p, 2)
+
+            result = await run(suite, f"replication start {r.endpoint}")
+
+            assert result.code == 0, result.err
+            await eventually(lambda: has_rows(r, 1, 2), within=30, message=suite.logs)
+            (channel,) = await r.query("SHOW REPLICA STATUS")
+            assert channel["SQL_Delay"] == 1
+
+
 async def add_unacknowledged_row(server: LabInstance, source: str) -> None:
     """Give a dead primary a transaction that no replica has, while primacy cannot connect to it."""
     port = server.listen_port
@@ -180,7 +205,7 @@ async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(t
             assert await is_writable(blank)
 
             await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
-            r.kill()
+            await r.shutdown()
 
             async def is_refused() -> bool:
                 return "--durability" in (await run(suite, f"{rebuild} --plan")).out
