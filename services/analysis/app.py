@@ -10,13 +10,12 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, NoReturn, TypeVar
 
-from primacy.analysis.v1.analysis_pb2 import PreflightResponse
+from primacy.analysis.v1.analysis_pb2 import LostDataCenter, PreflightResponse
 
 from services.analysis.clients import JournalClient, PeerClient
 from services.analysis.convert import inspection_from_proto
 from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
-from services.analysis.core.checks.outages import LostCenter
 from services.analysis.core.checks.preflight import report
 from services.analysis.core.description import Explanation, is_listed, is_pending, place_of, severity_of
 from services.analysis.core.evidence import PeerVerdicts, ProbeRequests
@@ -323,7 +322,9 @@ class AnalysisApp:
         findings = [finding for finding in self._analyst.reported(chosen) if is_listed(finding, least)]
         return page_of(findings, place_of, page_size, page_token)
 
-    def lost_centers(self, found_at: Iterable[InstanceKey]) -> tuple[Collection[LostCenter], Mapping[InstanceKey, str]]:
+    def lost_centers(
+        self, found_at: Iterable[InstanceKey]
+    ) -> tuple[Collection[LostDataCenter], Mapping[InstanceKey, str]]:
         """Return the lost data centres, and for each instance the one that explains its finding."""
         return self._analyst.lost_centers(found_at)
 

@@ -12,7 +12,6 @@ from primacy.discovery.v1 import discovery_pb2
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.changelog import FindingChange
 from services.analysis.core.checks.model import Account, ClusterReading, PreflightReading
-from services.analysis.core.checks.outages import LostCenter
 from services.analysis.core.description import Explanation, is_pending, remedy, severity_of, way_out
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import (
@@ -20,23 +19,19 @@ from services.analysis.core.kinds import (
     Emergency,
     FindingKind,
     Notice,
-    NoticeKind,
     RecoveryClass,
     Severity,
 )
 from services.analysis.core.model import (
-    ConditionTrace,
     Finding,
     FindingChanges,
     PeerMessage,
     PeerVerdict,
     Reported,
-    RuleTrace,
-    Suppression,
     TopologyDelta,
     TopologyProgress,
     VerdictChanges,
-    Witness,
+    kind_to_proto,
 )
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.analysis.core.view import ClusterContext, ClusterView
@@ -53,7 +48,7 @@ from services.shared.topology.convert import (
     snapshot_from_proto,
 )
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request
+from services.shared.topology.requests import fields_from_request
 
 _delta_from_proto = mapping(TopologyDelta, discovery_pb2.TopologyDelta)[1]
 _counts_to_proto = mapping(ReplicaCounts, pb.ReplicaCounts)[0]
@@ -108,13 +103,8 @@ def inspection_from_proto(
 
 def subject_from_proto(request: pb.ExplainRequest | pb.ListChangesRequest) -> InstanceKey | str | None:
     """Return the subject of the request: an instance, a cluster name, or None if the request names neither."""
-    match request.WhichOneof("subject"):
-        case "instance":
-            return key_from_request(request.instance, "instance")
-        case "cluster":
-            return request.cluster or None
-        case _:
-            return None
+    given = fields_from_request(request)
+    return given.get("instance") or given.get("cluster") or None
 
 
 def change_to_proto(change: FindingChange) -> pb.FindingChange:
@@ -133,10 +123,6 @@ def change_to_proto(change: FindingChange) -> pb.FindingChange:
 
 def _code(kind: AnyKind) -> str:
     return kind.orchestrator_code if isinstance(kind, FindingKind) else ""
-
-
-def kind_to_proto(kind: FindingKind | NoticeKind) -> pb.FindingKind.ValueType:
-    return pb.FindingKind.Value(f"FINDING_KIND_{kind.name}")
 
 
 def reported_to_proto(reported: Reported, now: datetime) -> pb.Finding:
@@ -236,7 +222,7 @@ def list_to_proto(
     next_token: str,
     staleness: timedelta | None,
     now: datetime,
-    lost: Iterable[LostCenter],
+    lost: Iterable[pb.LostDataCenter],
     explained: Mapping[InstanceKey, str],
 ) -> pb.ListFindingsResponse:
     """Return one page as a message.
@@ -252,10 +238,7 @@ def list_to_proto(
         findings=messages,
         next_page_token=next_token,
         staleness=duration_to_proto(staleness),
-        lost_data_centers=[
-            pb.LostDataCenter(name=center.name, server_count=center.servers, unreachable_count=center.unreachable)
-            for center in lost
-        ],
+        lost_data_centers=lost,
     )
 
 
@@ -275,19 +258,13 @@ def changes_to_proto(
     )
 
 
-_condition_to_proto = mapping(ConditionTrace, pb.ConditionTrace)[0]
-_rule_to_proto = mapping(RuleTrace, pb.RuleTrace)[0]
-_suppression_to_proto = mapping(Suppression, pb.Suppression)[0]
-_witness_to_proto = mapping(Witness, pb.Witness)[0]
-
-
 def explanation_to_proto(explanation: Explanation, now: datetime) -> pb.Explanation:
     return pb.Explanation(
         instance=key_to_proto(explanation.finding.instance),
         finding=reported_to_proto(explanation.finding, now),
-        rules=[_rule_to_proto(rule) for rule in explanation.rules],
-        suppressions=[_suppression_to_proto(suppression) for suppression in explanation.suppressions],
-        witnesses=[_witness_to_proto(witness) for witness in explanation.witnesses],
+        rules=explanation.rules,
+        suppressions=explanation.suppressions,
+        witnesses=explanation.witnesses,
         subject=instance_to_proto(explanation.subject),
         facts=None if explanation.seen is None else _facts_to_proto(explanation.seen, explanation.downtime_remaining),
         cluster_domain=explanation.cluster_domain,

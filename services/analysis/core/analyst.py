@@ -12,12 +12,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from primacy.analysis.v1.analysis_pb2 import ClusterConditions
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions, LostDataCenter
 from primacy.consensus.v1 import registry_pb2
 
 from services.analysis.core.changelog import Changelog
 from services.analysis.core.checks.catalogue import PROBLEMS
-from services.analysis.core.checks.outages import LostCenter, lost_among
+from services.analysis.core.checks.outages import lost_among
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
 from services.analysis.core.evidence import STALE, WAIT, PeerVerdicts, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
@@ -266,7 +266,9 @@ class Analyst:
             sorted((finding for finding in held if chosen is None or finding.cluster_id in chosen), key=place_of)
         )
 
-    def lost_centers(self, found_at: Iterable[InstanceKey]) -> tuple[Collection[LostCenter], Mapping[InstanceKey, str]]:
+    def lost_centers(
+        self, found_at: Iterable[InstanceKey]
+    ) -> tuple[Collection[LostDataCenter], Mapping[InstanceKey, str]]:
         return lost_among(self._view, found_at)
 
     def fed_by(self, key: InstanceKey) -> tuple[InstanceKey, ...]:

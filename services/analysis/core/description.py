@@ -7,10 +7,12 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import RuleTrace, Suppression, Witness
+
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning
-from services.analysis.core.model import Finding, Reported, RuleTrace, Suppression, Witness
+from services.analysis.core.model import Finding, Reported
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause

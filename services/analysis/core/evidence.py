@@ -15,11 +15,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import Witness
+
 from services.analysis.core.kinds import Emergency, FindingKind
 from services.analysis.core.memory import Memory
-from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, Witness
+from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage
 from services.analysis.core.replica import allowed_silence, lag_of
 from services.shared.registry.observers import Observer, ObserverStanding
+from services.shared.runtime.mapping import duration_to_proto
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -31,22 +34,18 @@ def witnesses_of(
 ) -> tuple[Witness, ...]:
     """Return the evidence from an instance, then from its direct replicas, by endpoint."""
     names = frozenset((subject.key, *subject.other_endpoints))
-    own = Witness(subject.key, not subject.reading.has_failed, _age(subject, now), "; ".join(_own(subject)))
+    own = _witness(subject, _own(subject), now, valid=not subject.reading.has_failed)
     others = (
-        Witness(
-            replica.key,
-            replica.reading.succeeded,
-            _age(replica, now),
-            "; ".join(_as_replica(replica, names, memory, limits)),
-        )
+        _witness(replica, _as_replica(replica, names, memory, limits), now, valid=replica.reading.succeeded)
         for replica in replicas
     )
     return (own, *others)
 
 
-def _age(instance: Instance, now: datetime) -> timedelta | None:
-    seen = instance.reading.last_seen_time
-    return None if seen is None else max(timedelta(), now - seen)
+def _witness(instance: Instance, facts: Iterable[str], now: datetime, *, valid: bool) -> Witness:
+    seen_time = instance.reading.last_seen_time
+    age = None if seen_time is None else max(timedelta(), now - seen_time)
+    return Witness(instance=str(instance.key), valid=valid, age=duration_to_proto(age), seen="; ".join(facts))
 
 
 def _own(instance: Instance) -> Iterator[str]:

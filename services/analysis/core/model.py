@@ -10,9 +10,10 @@ import re
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 
-from services.analysis.core.kinds import FindingKind, Notice, Severity, StructureWarning
+from services.analysis.core.kinds import FindingKind, Notice, NoticeKind, Severity, StructureWarning
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.shared.registry.observers import Observation
 from services.shared.registry.policy import Policy
@@ -195,43 +196,8 @@ class FindingChanges:
     clusters: tuple[ClusterConditions, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class ConditionTrace:
-    """The result of one condition: its text, the observed values, and whether it is true."""
-
-    text: str
-    seen: str
-    holds: bool
-
-
-@dataclass(frozen=True, slots=True)
-class RuleTrace:
-    """The result of one rule; `number` is its position, starting at 1."""
-
-    number: int
-    kind: FindingKind
-    conditions: tuple[ConditionTrace, ...]
-    holds: bool
-    decides: bool
-
-
-@dataclass(frozen=True, slots=True)
-class Suppression:
-    """One reason for which a verdict is not reported, or is not actionable; fields as in `analysis.proto`."""
-
-    name: str
-    reason: str
-    remedy: str
-
-
-@dataclass(frozen=True, slots=True)
-class Witness:
-    """One server that a verdict is based on, with its last probe; fields as in `analysis.proto`."""
-
-    instance: InstanceKey
-    valid: bool
-    age: timedelta | None
-    seen: str
+def kind_to_proto(kind: FindingKind | NoticeKind) -> analysis_pb2.FindingKind.ValueType:
+    return analysis_pb2.FindingKind.Value(f"FINDING_KIND_{kind.name}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import ConditionTrace
+
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.model import ConditionTrace
 from services.analysis.core.replica import GtidKind
 
 
@@ -25,7 +26,7 @@ class Condition:
     seen: Callable[[InstanceFacts], str]
 
     def trace(self, instance_facts: InstanceFacts) -> ConditionTrace:
-        return ConditionTrace(self.text, self.seen(instance_facts), self.holds(instance_facts))
+        return ConditionTrace(text=self.text, seen=self.seen(instance_facts), holds=self.holds(instance_facts))
 
 
 def _role(c: InstanceFacts) -> str:

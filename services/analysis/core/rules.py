@@ -16,10 +16,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from primacy.analysis.v1.analysis_pb2 import RuleTrace
+
 from services.analysis.core import predicates as when
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind, StructureWarning
-from services.analysis.core.model import RuleTrace
+from services.analysis.core.model import kind_to_proto
 from services.analysis.core.predicates import Condition
 
 
@@ -256,6 +258,7 @@ def trace(instance_facts: InstanceFacts, rules: Sequence[Rule] = RULES) -> tuple
     for number, rule in enumerate(rules, start=1):
         holds = rule.holds(instance_facts)
         seen = tuple(condition.trace(instance_facts) for condition in rule.conditions)
-        traces.append(RuleTrace(number, rule.kind, seen, holds=holds, decides=holds and not decided))
+        kind = kind_to_proto(rule.kind)
+        traces.append(RuleTrace(number=number, kind=kind, conditions=seen, holds=holds, decides=holds and not decided))
         decided = decided or holds
     return tuple(traces)

@@ -15,6 +15,7 @@ from services.analysis.core.model import (
     FindingChanges,
     TopologyDelta,
     TopologyProgress,
+    kind_to_proto,
 )
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, Maintenance
@@ -278,7 +279,7 @@ def test_explain_agrees_with_the_finding(analyst: Analyst) -> None:
     explanation = analyst.explain(PRIMARY, at(2))
     assert explanation is not None
     assert explanation.finding == analyst.findings()[0]
-    assert [rule.kind for rule in explanation.rules if rule.decides] == [K.UNREACHABLE_PRIMARY]
+    assert [rule.kind for rule in explanation.rules if rule.decides] == [kind_to_proto(K.UNREACHABLE_PRIMARY)]
 
 
 def test_only_instances_worth_it_are_analysed_members(analyst: Analyst) -> None:

@@ -29,6 +29,7 @@ from services.analysis.core.model import (
     TopologyDelta,
     TopologyProgress,
     VerdictChanges,
+    kind_to_proto,
 )
 from services.analysis.core.replica import InstanceType
 from services.shared.runtime.errors import InvalidField
@@ -94,8 +95,8 @@ ALIASES = {
 
 
 def test_every_kind_has_its_message_value_and_the_name_users_know() -> None:
-    assert {convert.kind_to_proto(kind): kind.orchestrator_code for kind in FindingKind} == ALIASES
-    notices = {convert.kind_to_proto(kind) for kind in NoticeKind}
+    assert {kind_to_proto(kind): kind.orchestrator_code for kind in FindingKind} == ALIASES
+    notices = {kind_to_proto(kind) for kind in NoticeKind}
     assert set(pb.FindingKind.values()) == {0, *ALIASES, *notices}
     assert {int(severity) for severity in pb.Severity.values()} == {0, *Severity}
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from services.analysis.core.checks.outages import LostCenter, lost_among
+from primacy.analysis.v1.analysis_pb2 import LostDataCenter
+
+from services.analysis.core.checks.outages import lost_among
 from services.analysis.core.view import TopologyView
 from tests.support.recovery.large_fleet import PER_CLUSTER, LargeFleet
 
@@ -21,7 +23,7 @@ def test_lost_data_center_explains_its_servers_and_those_that_depend_on_them() -
     instances = fleet.snapshot.instances.values()
     lost, explained = lost_among(view_of(fleet), fleet.snapshot.instances)
 
-    assert list(lost) == [LostCenter("dc1", 24, 24)]
+    assert list(lost) == [LostDataCenter(name="dc1", server_count=24, unreachable_count=24)]
     gone = {each.key for each in instances if not each.reading.last_check_valid}
     orphans = {each.key for each in instances if gone.intersection(each.sources)}
     assert gone | orphans <= {key for key, center in explained.items() if center == "dc1"}

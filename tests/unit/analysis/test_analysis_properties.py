@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.kinds import FindingKind, NoticeKind
 from services.analysis.core.memory import Memory
-from services.analysis.core.model import AnalysisLimits, TopologyDelta
+from services.analysis.core.model import AnalysisLimits, TopologyDelta, kind_to_proto
 from services.analysis.core.notices import check_cluster
 from services.analysis.core.rules import trace
 from services.analysis.core.view import ClusterContext, ClusterView
@@ -113,7 +113,7 @@ def test_at_most_one_rule_decides_and_it_is_the_first_that_holds(subject: Instan
     rules = trace(instance_facts(subject, replicas, LIMITS))
     deciding = [rule.kind for rule in rules if rule.decides]
     assert deciding == [rule.kind for rule in rules if rule.holds][:1]
-    assert verdict(subject, replicas, LIMITS) is (deciding or [K.NO_PROBLEM])[0]
+    assert kind_to_proto(verdict(subject, replicas, LIMITS)) == (deciding or [kind_to_proto(K.NO_PROBLEM)])[0]
 
 
 @settings(deadline=None)

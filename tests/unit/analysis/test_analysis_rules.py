@@ -11,7 +11,7 @@ import pytest
 
 from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import FindingKind
-from services.analysis.core.model import AnalysisLimits
+from services.analysis.core.model import AnalysisLimits, kind_to_proto
 from services.analysis.core.replica import ReplicaCounts
 from services.analysis.core.rules import ORCHESTRATOR_RULES as RULES
 from services.analysis.core.rules import Rule, judge, trace
@@ -405,7 +405,7 @@ def test_unreachable_primary_explains_why_it_is_not_dead() -> None:
     seen = instance_facts(a_primary(answers=False), [a_replica(1), a_replica(2, State.STOPPED)])
     assert judge(seen) is K.UNREACHABLE_PRIMARY
     dead = trace(seen, RULES)[1]
-    assert dead.kind is K.DEAD_PRIMARY
+    assert dead.kind == kind_to_proto(K.DEAD_PRIMARY)
     refuting = [condition for condition in dead.conditions if not condition.holds]
     assert [(condition.text, condition.seen) for condition in refuting] == [
         ("no replica reaches it after the timeout", "1 of 2 direct replicas replicate")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 
 import pytest
+from primacy.analysis.v1.analysis_pb2 import Witness
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.model import AnalysisLimits, Witness
+from services.analysis.core.model import AnalysisLimits
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading, Suspicion, SuspicionCause
 from tests.unit.analysis.builders import (
@@ -36,9 +36,9 @@ def test_the_instance_and_each_replica_are_told_with_their_ages() -> None:
     subject, one, two = witnesses(
         replace(a_primary(answers=False), reading=failed_reading(4, 3)), a_replica(2, State.FAILING), a_replica(1)
     )
-    assert (subject.instance, subject.valid, subject.age) == (PRIMARY, False, timedelta(seconds=2))
+    assert (subject.instance, subject.valid, subject.age.ToSeconds()) == (str(PRIMARY), False, 2)
     assert subject.seen == "the last probe failed: connection refused; read_only off"
-    assert (one.instance.host, one.valid, one.age) == ("db1", True, timedelta(seconds=5))
+    assert (one.instance, one.valid, one.age.ToSeconds()) == ("db1:3306", True, 5)
     assert one.seen == "it responds; IO thread on, SQL thread on; lag 0 s (limit 10 s)"
     assert two.seen == "it responds; IO thread connecting (error 2003), SQL thread on; lag 0 s (limit 10 s)"
 

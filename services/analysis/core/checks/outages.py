@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
+
+from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
@@ -460,23 +461,14 @@ _SHARE: Final = 0.8
 centre."""
 
 
-@dataclass(frozen=True, slots=True)
-class LostCenter:
-    """A data centre in which most servers do not respond; fields as in `analysis.proto`."""
-
-    name: str
-    servers: int
-    unreachable: int
-
-
-def lost_centers(instances: Iterable[Instance]) -> Mapping[str, LostCenter]:
+def lost_centers(instances: Iterable[Instance]) -> Mapping[str, LostDataCenter]:
     known: Counter[str] = Counter()
     unreachable: Counter[str] = Counter()
     for instance in instances:
         known[instance.data_center] += 1
         unreachable[instance.data_center] += not instance.reading.last_check_valid
     return {
-        name: LostCenter(name, count, unreachable[name])
+        name: LostDataCenter(name=name, server_count=count, unreachable_count=unreachable[name])
         for name, count in sorted(known.items())
         if name and unreachable[name] >= max(_FEWEST, _SHARE * count)
     }
@@ -484,7 +476,7 @@ def lost_centers(instances: Iterable[Instance]) -> Mapping[str, LostCenter]:
 
 def lost_among(
     view: TopologyView, found_at: Iterable[InstanceKey]
-) -> tuple[Collection[LostCenter], Mapping[InstanceKey, str]]:
+) -> tuple[Collection[LostDataCenter], Mapping[InstanceKey, str]]:
     """Return the lost data centres, and for each instance the one that explains its finding."""
     known = view.instances
     lost = lost_centers(known.values())
