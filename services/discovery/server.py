@@ -43,13 +43,13 @@ from services.discovery.ports import Resolver
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.errors import DependencyUnavailable, InvalidField
 from services.shared.runtime.mapping import time_to_proto
-from services.shared.runtime.paging import Place, foreign_token, format_token, page_of, page_size, parse_token
+from services.shared.runtime.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.roles import Role
 from services.shared.runtime.status import ErrorRule, ErrorTable
 from services.shared.runtime.watching import WatchEnded, Watcher
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_to_proto, snapshot_to_proto
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request, time_from_request
+from services.shared.topology.requests import fields_from_request, key_from_request
 from services.shared.topology.snapshot import TopologySnapshot
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["DiscoveryService"].full_name
@@ -100,8 +100,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         """Schedule probes of many servers."""
         if len(request.instances) > MOST_ENDPOINTS:
             raise InvalidField("instances", f"are more than {MOST_ENDPOINTS}: use several requests")
-        keys = [key_from_request(endpoint, f"instances[{place}]") for place, endpoint in enumerate(request.instances)]
-        accepted, refused = self._app.discover_many(keys)
+        accepted, refused = self._app.discover_many(fields_from_request(request).get("instances", ()))
         return pb.DiscoverManyResponse(accepted_count=accepted, refused=refused_to_proto(refused))
 
     async def Refresh(self, request: pb.RefreshRequest, context: Context) -> pb.RefreshResponse:
@@ -117,7 +116,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
     async def AcknowledgeRewind(
         self, request: pb.AcknowledgeRewindRequest, context: Context
     ) -> pb.AcknowledgeRewindResponse:
-        self._app.acknowledge_rewind(key_from_request(request.instance, "instance"))
+        self._app.acknowledge_rewind(fields_from_request(request, "instance")["instance"])
         return pb.AcknowledgeRewindResponse()
 
     async def ForgetCluster(self, request: pb.ForgetClusterRequest, context: Context) -> pb.ForgetClusterResponse:
@@ -167,13 +166,14 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def ListHistory(self, request: pb.ListHistoryRequest, context: Context) -> pb.ListHistoryResponse:
         """Return one page of the history."""
-        size = page_size(request.page_size)
+        given = fields_from_request(request)
+        size = given["page_size"]
         query = HistoryQuery(
-            key=key_from_request(request.instance, "instance") if request.instance else None,
+            key=given.get("instance"),
             cluster_id=self._app.cluster_id(request.cluster),
-            begin_time=time_from_request(request, "begin_time"),
-            end_time=time_from_request(request, "end_time"),
-            before_number=_number_of(request.page_token),
+            begin_time=given.get("begin_time"),
+            end_time=given.get("end_time"),
+            before_number=_number_of(given["page_token"]),
             limit=size + 1,
         )
         events, oldest = await self._past.events(query)
@@ -207,7 +207,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def GetTopology(self, request: pb.GetTopologyRequest, context: Context) -> Any:
         """Return the whole topology or one cluster."""
-        at_time = time_from_request(request, "at_time")
+        at_time = fields_from_request(request).get("at_time")
         if at_time is not None:
             return await self._topology_at(at_time, request.cluster)
         await self._app.wait_ready()
@@ -274,10 +274,10 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         return cached[1]
 
 
-def _number_of(page_token: str) -> int | None:
-    if not page_token:
-        return None
-    match parse_token(page_token):
+def _number_of(place: Place | None) -> int | None:
+    match place:
+        case None:
+            return None
         case (int(number),):
             return number
         case _:

@@ -39,7 +39,6 @@ from services.shared.runtime.errors import (
     DependencyUnavailable,
     DomainError,
     EpochChanged,
-    InvalidField,
     NotLeader,
 )
 from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
@@ -152,10 +151,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def Plan(self, request: pb.PlanRequest, context: Any) -> pb.PlanResponse:
         given = convert_requests.fields_from_request(request, "instance")
-        failed, target = given["instance"], given.get("target")
-        kind = convert.kind_from_proto(request.kind)
-        if request.kind and kind is None:
-            raise InvalidField("kind", "is not known to this node")
+        failed, kind, target = given["instance"], given["kind"], given.get("target")
         if kind is RecoveryKind.RECONCILE:
             durability = values_of(Policy(durability=request.durability)).get("durability")
             plan = await self._app.requests.plan_durability(failed, durability)
@@ -236,11 +232,11 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def CancelRecovery(self, request: pb.CancelRecoveryRequest, context: Any) -> pb.CancelRecoveryResponse:
         given = convert_requests.fields_from_request(request, "recovery_id")
-        recovery = await self._app.requests.cancel(_required_id(request.recovery_id), given["owner"], given["reason"])
+        recovery = await self._app.requests.cancel(given["recovery_id"], given["owner"], given["reason"])
         return pb.CancelRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def GetRecovery(self, request: pb.GetRecoveryRequest, context: Any) -> pb.GetRecoveryResponse:
-        recovery_id = _required_id(request.recovery_id)
+        recovery_id = convert_requests.fields_from_request(request, "recovery_id")["recovery_id"]
         await self._app.archive.arrived(recovery_id)
         return pb.GetRecoveryResponse(recovery=convert.recovery_to_proto(self._app.archive.recovery(recovery_id)))
 
@@ -253,7 +249,8 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def WatchRecovery(
         self, request: pb.WatchRecoveryRequest, context: Any
     ) -> AsyncIterator[pb.WatchRecoveryResponse]:
-        async for revision, recovery in self._app.archive.watch(_required_id(request.recovery_id)):
+        recovery_id = convert_requests.fields_from_request(request, "recovery_id")["recovery_id"]
+        async for revision, recovery in self._app.archive.watch(recovery_id):
             message = convert.recovery_to_proto(recovery) if recovery is not None else None
             yield pb.WatchRecoveryResponse(revision=revision, recovery=message)
 
@@ -291,18 +288,6 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         instance = key_from_request(request.instance, "instance") if request.instance else None
         standing = self._app.decisions.standing(request.cluster, instance)
         return convert.standing_to_proto(standing)
-
-
-def _required(text: str, field: str, meant: str) -> str:
-    if not text:
-        raise InvalidField(field, f"is required: {meant}")
-    return text
-
-
-def _required_id(text: str) -> str:
-    return convert_requests.request_id_from_proto(
-        _required(text, "recovery_id", "the UUID of a recovery"), "recovery_id"
-    )
 
 
 def _newest_first(recovery: Recovery) -> Place:

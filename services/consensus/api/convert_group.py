@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf import duration_pb2
@@ -19,7 +20,7 @@ from services.consensus.core.raft.model import DEFAULT_PREFERENCE, Configuration
 from services.consensus.core.raft.outputs import CoreStatus, PeerProgress
 from services.consensus.core.raft.status import MemberBlocker
 from services.consensus.core.state.group import MemberReplacement
-from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import enum_mapping, mapping
 from services.shared.runtime.values import parse_host_port
 
@@ -40,33 +41,46 @@ def members_to_proto(configuration: Configuration) -> list[pb.Member]:
     return list(map(member_to_proto, configuration.members))
 
 
-def new_member_from_request(member: pb.Member, field: str, request_id: str) -> RaftMember:
-    """Return the learner that a request adds; an id is derived from the request id, the same if repeated."""
-    member_id = member_id_from_request(member.member_id or derived_member_id(request_id), f"{field}.member_id")
-    attributes = _attributes_from_request(member, field, ("name", "raft_endpoint", "api_endpoint"))
-    return RaftMember(member_id, **attributes, kind=MemberKind.LEARNER)
+def learner_from_request(member: pb.Member, field: str) -> RaftMember:
+    """Return the learner that a request adds, or raise `InvalidField`; its id is 0 if the request has none."""
+    values = parse_all(
+        member_id=lambda: member.member_id and member_id_from_request(member.member_id, f"{field}.member_id"),
+        **_attribute_parsers(member, field, ("name", "raft_endpoint", "api_endpoint")),
+    )
+    return RaftMember(**values, kind=MemberKind.LEARNER)
 
 
-def changed_member_from_request(member: pb.Member, known: RaftMember, paths: Collection[str] = ()) -> RaftMember:
-    """Return a member with the changes in `paths`, none = all fields that are set; may raise `InvalidField`."""
-    given = _attributes_from_request(member, "member", set(paths) - {"recovery_endpoint"})
-    foreign = sorted(set(paths) - given.keys())
-    if foreign:
-        raise InvalidField("update_mask", f"contains {foreign[0]!r}; only {', '.join(given)} can be changed")
-    changed = paths or [field.name for field, _ in member.ListFields() if field.name in given]
-    return replace(known, **{name: given[name] for name in changed})
+def with_id(learner: RaftMember, request_id: str) -> RaftMember:
+    """Return a learner with an id: its own, else 48 random bits of the request id, so that a repetition is the same."""
+    derived_id = (uuid.UUID(request_id) if request_id else uuid.uuid4()).int & (2**48 - 1)
+    return replace(learner, member_id=learner.member_id or derived_id or 1)
 
 
-def _attributes_from_request(member: pb.Member, field: str, required: Collection[str]) -> dict[str, Any]:
-    """Return what a request may say about a member, by name; those in `required` must not be empty."""
+def changes_from_request(member: pb.Member, field: str, paths: Collection[str] = ()) -> dict[str, Any]:
+    """Return the id of a member and its new attributes in `paths`, none = all that are set; or raise `InvalidField`."""
+    parsers = _attribute_parsers(member, field, set(paths) - {"recovery_endpoint"})
+
+    def check_mask() -> None:
+        if foreign := sorted(set(paths) - parsers.keys()):
+            raise InvalidField("update_mask", f"contains {foreign[0]!r}; only {', '.join(parsers)} can be changed")
+
+    values = parse_all(
+        member_id=partial(member_id_from_request, member.member_id, f"{field}.member_id"), **parsers, mask=check_mask
+    )
+    changed = paths or [attribute.name for attribute, _ in member.ListFields() if attribute.name in parsers]
+    return {name: values[name] for name in ("member_id", *changed)}
+
+
+def _attribute_parsers(member: pb.Member, field: str, required: Collection[str]) -> dict[str, Callable[[], Any]]:
+    """Return the parsers of the attributes that a request may set, by name; those in `required` must not be empty."""
     return {
-        "name": text_from_request(member.name, f"{field}.name", required="name" in required),
+        "name": partial(text_from_request, member.name, f"{field}.name", required="name" in required),
         **{
-            name: _endpoint(getattr(member, name), f"{field}.{name}", required=name in required)
+            name: partial(_endpoint, getattr(member, name), f"{field}.{name}", required=name in required)
             for name in ("raft_endpoint", "api_endpoint", "recovery_endpoint")
         },
-        "site": text_from_request(member.site, f"{field}.site", required=False),
-        "preference": _preference(member, field),
+        "site": partial(text_from_request, member.site, f"{field}.site", required=False),
+        "preference": partial(_preference, member, field),
     }
 
 
@@ -75,11 +89,6 @@ def member_id_from_request(member_id: int, field: str = "member_id") -> int:
     if not 0 < member_id <= MAX_MEMBER_ID:
         raise InvalidField(field, "is required: a member id")
     return member_id
-
-
-def derived_member_id(request_id: str) -> int:
-    """Derive a member id from a request's UUID: 48 of its random bits, never 0."""
-    return (uuid.UUID(request_id).int & (2**48 - 1)) or 1
 
 
 def _endpoint(text: str, field: str, *, required: bool) -> str:

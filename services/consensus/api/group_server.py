@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from primacy.consensus.v1 import consensus_pb2 as pb
@@ -18,6 +19,7 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupAdministration, GroupChange, GroupChanges
 from services.consensus.member_rejoin import Rejoin
+from services.shared.topology.requests import fields_from_request
 
 
 class GroupServicer(pb_grpc.GroupServiceServicer):
@@ -60,9 +62,8 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
             progress = not await loop.view.changed.wait_beyond(count, PROGRESS_S)
 
     async def AddMember(self, request: pb.AddMemberRequest, context: Any) -> pb.AddMemberResponse:
-        request_id = _request_id(request.request_id)
-        member = convert.new_member_from_request(request.member, "member", request_id)
-        member = replace(member, auto_promote=request.auto_promote)
+        given = fields_from_request(request, "member", member=convert.learner_from_request)
+        member = replace(convert.with_id(given["member"], given["request_id"]), auto_promote=request.auto_promote)
         done = await self._changes.add(member, force=request.force, validate_only=request.validate_only)
         return pb.AddMemberResponse(
             members=convert.members_to_proto(done.configuration),
@@ -72,32 +73,32 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         )
 
     async def PromoteMember(self, request: pb.PromoteMemberRequest, context: Any) -> pb.PromoteMemberResponse:
-        _request_id(request.request_id)
-        member_id = convert.member_id_from_request(request.member_id)
+        member_id = fields_from_request(request, member_id=convert.member_id_from_request)["member_id"]
         done = await self._changes.promote(member_id, force=request.force, validate_only=request.validate_only)
         return pb.PromoteMemberResponse(**_changed_to_proto(done))
 
     async def RemoveMember(self, request: pb.RemoveMemberRequest, context: Any) -> pb.RemoveMemberResponse:
-        _request_id(request.request_id)
-        member_id = convert.member_id_from_request(request.member_id)
+        member_id = fields_from_request(request, member_id=convert.member_id_from_request)["member_id"]
         done = await self._changes.remove(member_id, force=request.force, validate_only=request.validate_only)
         return pb.RemoveMemberResponse(**_changed_to_proto(done))
 
     async def UpdateMember(self, request: pb.UpdateMemberRequest, context: Any) -> pb.UpdateMemberResponse:
-        _request_id(request.request_id)
+        parse_member = partial(convert.changes_from_request, paths=request.update_mask.paths)
+        changes = fields_from_request(request, "member", member=parse_member)["member"]
         done = await self._changes.update(
-            convert.member_id_from_request(request.member.member_id, "member.member_id"),
-            lambda known: convert.changed_member_from_request(request.member, known, request.update_mask.paths),
-            validate_only=request.validate_only,
+            changes["member_id"], lambda known: replace(known, **changes), validate_only=request.validate_only
         )
         return pb.UpdateMemberResponse(**_changed_to_proto(done))
 
     async def ReplaceMember(self, request: pb.ReplaceMemberRequest, context: Any) -> pb.ReplaceMemberResponse:
-        request_id = _request_id(request.request_id)
+        given = fields_from_request(
+            request, "new_member", old_member_id=convert.member_id_from_request, new_member=convert.learner_from_request
+        )
+        request_id = given["request_id"] or str(uuid.uuid4())
         replacement = await self._administration.replace_member(
             request_id,
-            convert.member_id_from_request(request.old_member_id, "old_member_id"),
-            convert.new_member_from_request(request.new_member, "new_member", request_id),
+            given["old_member_id"],
+            convert.with_id(given["new_member"], request_id),
             validate_only=request.validate_only,
         )
         return pb.ReplaceMemberResponse(replacement=convert.replacement_to_proto(replacement))
@@ -116,7 +117,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         return pb.RaiseGroupVersionResponse(version=version)
 
     async def RejoinMember(self, request: pb.RejoinMemberRequest, context: Any) -> pb.RejoinMemberResponse:
-        _request_id(request.request_id)
+        fields_from_request(request)
         problem = await self._rejoin.ask(force=request.force, validate_only=request.validate_only)
         return pb.RejoinMemberResponse(former_member_id=self._app.identity.member_id, problem=problem)
 
@@ -128,11 +129,6 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
             request.member_id, hold_s=hold_s, force=request.force, validate_only=request.validate_only
         )
         return pb.TransferLeadershipResponse(leader=convert.leader_to_proto(done.leader), term=done.term)
-
-
-def _request_id(text: str) -> str:
-    """Return the id of a request, a new one if it has none, or raise `InvalidField`."""
-    return uuid_from_request(text, "request_id") if text else str(uuid.uuid4())
 
 
 def _changed_to_proto(done: GroupChange) -> dict[str, Any]:

@@ -24,8 +24,9 @@ from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.paging import foreign_token, format_token, page_of, page_size, parse_token
+from services.shared.runtime.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.roles import REFUSALS
+from services.shared.topology.requests import fields_from_request
 
 MessageT = TypeVar("MessageT", bound=Message)
 
@@ -161,7 +162,8 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
     async def ListAuditRecords(
         self, request: audit_pb2.ListAuditRecordsRequest, context: Any
     ) -> audit_pb2.ListAuditRecordsResponse:
-        size, begin = page_size(request.page_size), _begin_of(request.page_token)
+        given = fields_from_request(request)
+        size, begin = given["page_size"], _begin_of(given["page_token"])
         since = first_id(max(request.since_time.ToMilliseconds(), time.time_ns() // 1_000_000 - self._keep_ms()))
         matches = _filter_of(request)
         response = audit_pb2.ListAuditRecordsResponse()
@@ -196,8 +198,8 @@ def _record_from_proto(record: audit_pb2.AuditRecord) -> AuditRecord:
     return AuditRecord(record.audit_id, int(record.reason in REFUSALS), data)
 
 
-def _begin_of(token: str) -> str:
-    match parse_token(token) if token else (_NEWEST,):
+def _begin_of(place: Place | None) -> str:
+    match place or (_NEWEST,):
         case (str(audit_id),):
             return audit_id
         case _:

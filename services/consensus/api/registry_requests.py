@@ -33,7 +33,7 @@ from services.shared.registry.policy import invalid_fields, values_of
 from services.shared.registry.settings import objection_to
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.topology.instance import is_endpoint
-from services.shared.topology.requests import SERVER_FIELDS, key_from_request, words_from_request
+from services.shared.topology.requests import SERVER_FIELDS, fields_from_request, key_from_request, words_from_request
 
 MAX_REASON: Final = 1_000
 DAY_MS: Final = 24 * 3_600 * 1_000
@@ -162,11 +162,8 @@ def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
 
 def filter_from_request(request: Any) -> Callable[[Item], bool]:
     """Return the filter of a list request: items must equal it in all fields that it sets. May raise `InvalidField`."""
-    given = [(field, value) for field, value in request.ListFields() if field.name not in _PAGING]
-    wanted = {
-        field.name: _canonical(field, value, field.name) if field.name in ("instance", "cluster_id") else value
-        for field, value in given
-    }
+    given = fields_from_request(request)
+    wanted = {field.name: str(given[field.name]) for field, _ in request.ListFields() if field.name not in _PAGING}
 
     def selects(item: Item) -> bool:
         value = item.value
@@ -196,10 +193,14 @@ def item_from_request(kind: Kind, request: Any, required: Collection[str]) -> An
         if field.name in given or field.name in required
     }
     if "scope" in required and source.WhichOneof("scope") is None:
-        if whole:
-            raise InvalidField(kind.name, "requires a scope: the fleet, a cluster or an instance")
-        raise InvalidField("instance", "is required, or `cluster_id`")
+        parsers = {"scope": partial(_refuse_missing_scope, kind, whole=whole), **parsers}
     return type(message)(**parse_all(**parsers))
+
+
+def _refuse_missing_scope(kind: Kind, *, whole: bool) -> Any:
+    if whole:
+        raise InvalidField(kind.name, "requires a scope: the fleet, a cluster or an instance")
+    raise InvalidField("instance", "is required, or `cluster_id`")
 
 
 def key_of(kind: Kind, item: Any) -> str:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -18,24 +17,17 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from services.recovery.core.gates.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoverySelection, Terms
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import kind_from_proto, state_from_proto
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import duration_from_proto
 from services.shared.runtime.paging import Place
-from services.shared.topology.requests import SERVER_FIELDS, key_from_request, time_from_request, words_from_request
+from services.shared.topology import requests
+from services.shared.topology.requests import Parser, key_from_request, words_from_request
 
 _LONGEST: Final = timedelta(seconds=60)
 _LONGEST_CHANNEL: Final = 64
-_LONGEST_COMMENT: Final = 1_000
-
-
-def request_id_from_proto(text: str, field: str) -> str:
-    """Return a UUID in its canonical form; empty stays empty."""
-    try:
-        return str(uuid.UUID(text)) if text else ""
-    except ValueError:
-        raise InvalidField(field, "is not a UUID") from None
 
 
 Timed = pb.StartRecoveryRequest | pb.StartFailoverRequest | pb.StartSwitchoverRequest
@@ -92,38 +84,42 @@ def _delay(duration: duration_pb2.Duration, field: str) -> timedelta:
     return delay
 
 
-_CHECKED: Final[Mapping[str, Callable[[Any, str], object]]] = {
-    "request_id": request_id_from_proto,
+def _comment(text: str, field: str) -> str:
+    if not text.strip():
+        raise InvalidField(field, "is required")
+    return words_from_request(text.strip(), field)
+
+
+def _known(from_proto: Callable[[Any], object], numbers: Sequence[int], field: str) -> frozenset[object]:
+    values = frozenset(map(from_proto, numbers))
+    if None in values:
+        raise InvalidField(field, "contains an unknown one")
+    return values
+
+
+def _kind(number: Any, field: str) -> RecoveryKind | None:
+    kind: RecoveryKind | None = kind_from_proto(number)
+    if number and kind is None:
+        raise InvalidField(field, "is not known to this node")
+    return kind
+
+
+_PARSERS: Final[Mapping[str, Parser]] = {
     "owner": lambda text, field: words_from_request(text, field) or current_caller().name,
-    "reason": words_from_request,
+    "comment": _comment,
     "channel": _channel,
     "timeout": _timeout,
     "catch_up_timeout": _catch_up,
     "delay": _delay,
-    **dict.fromkeys(SERVER_FIELDS, key_from_request),
+    "kind": _kind,
+    "kinds": partial(_known, kind_from_proto),
+    "states": partial(_known, state_from_proto),
 }
 
 
 def fields_from_request(request: Message, *required: str) -> dict[str, Any]:
-    """Return the fields of a request as values, by name, or raise `InvalidField` with all invalid ones.
-
-    Absent fields and empty servers are left out, unless they are `required`. The default of `owner` is the caller.
-    """
-
-    def parse(name: str) -> object:
-        value = getattr(request, name)
-        if name in required and name not in SERVER_FIELDS and not value:
-            raise InvalidField(name, "is required")
-        return _CHECKED[name](value, name) if name in _CHECKED else value
-
-    given = {field.name for field, _ in request.ListFields()} | set(required)
-    return parse_all(
-        **{
-            field.name: partial(parse, field.name)
-            for field in request.DESCRIPTOR.fields
-            if field.name in given or not (field.has_presence or field.name in SERVER_FIELDS)
-        }
-    )
+    """Return the fields of a request of recovery as values, by name. The default of `owner` is the caller."""
+    return requests.fields_from_request(request, *required, **_PARSERS)
 
 
 def change_request_from_proto(kind: ChangeKind, message: Message) -> ChangeRequest:
@@ -134,22 +130,15 @@ def change_request_from_proto(kind: ChangeKind, message: Message) -> ChangeReque
 
 
 def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:
-    kinds, states = (
-        [kind_from_proto(kind) for kind in request.kinds],
-        [state_from_proto(state) for state in request.states],
-    )
-    if None in kinds:
-        raise InvalidField("kinds", "contains an unknown one")
-    if None in states:
-        raise InvalidField("states", "contains an unknown one")
+    given = fields_from_request(request)
     return RecoveryFilter(
         cluster=request.cluster,
-        instance=key_from_request(request.instance, "instance") if request.instance else None,
-        states=frozenset(state for state in states if state is not None),
-        kinds=frozenset(kind for kind in kinds if kind is not None),
-        since=time_from_request(request, "since_time"),
-        until=time_from_request(request, "until_time"),
-        automatic=request.automatic if request.HasField("automatic") else None,
+        instance=given.get("instance"),
+        states=given["states"],
+        kinds=given["kinds"],
+        since=given.get("since_time"),
+        until=given.get("until_time"),
+        automatic=given.get("automatic"),
         unacknowledged=request.unacknowledged,
     )
 
@@ -160,26 +149,15 @@ def attempt_place(attempt: Attempt) -> Place:
 
 def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry_pb2.Written, RecoverySelection]:
     """Return the author and comment of an acknowledgement, and the recoveries that it covers."""
-    by = registry_pb2.Written(
-        owner=_text(request.owner or current_caller().name, "owner"), reason=_text(request.comment, "comment")
-    )
-    match request.WhichOneof("which"):
-        case "all":
-            return by, RecoverySelection()
-        case "recovery_id":
-            return by, RecoverySelection(recovery_id=_text(request.recovery_id, "recovery_id"))
-        case "cluster":
-            return by, RecoverySelection(cluster_id=_text(request.cluster, "cluster"))
-        case "instance":
-            return by, RecoverySelection(failed=key_from_request(request.instance, "instance"))
-        case _:
+    which = request.WhichOneof("which")
+
+    def require_which() -> None:
+        if which is None:
             raise InvalidField("which", "is required: a recovery, a cluster, an instance, or all")
 
-
-def _text(text: str, field: str) -> str:
-    stripped = text.strip()
-    if not stripped:
-        raise InvalidField(field, "is required")
-    if len(stripped) > _LONGEST_COMMENT:
-        raise InvalidField(field, f"is longer than {_LONGEST_COMMENT} characters")
-    return words_from_request(stripped, field)
+    required = () if which in (None, "all") else (which,)
+    given, _ = parse_all(fields=lambda: fields_from_request(request, *required), which=require_which).values()
+    selection = RecoverySelection(
+        recovery_id=given.get("recovery_id", ""), cluster_id=request.cluster, failed=given.get("instance")
+    )
+    return registry_pb2.Written(owner=given["owner"], reason=given["comment"]), selection

@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.errors import InvalidField, parse_all
 
 DEFAULT_PAGE_SIZE: Final = 100
 MAX_PAGE_SIZE: Final = 1000
@@ -30,10 +30,9 @@ def page_of(items: Sequence[T], place: Callable[[T], Place], size: int, token: s
     Raises:
         InvalidField: The size is above 1000, or the token does not belong to this list.
     """
-    size = page_size(size)
+    size, after = parse_all(size=lambda: page_size(size), after=lambda: token and parse_token(token)).values()
     rest = sorted(items, key=place)
-    if token:
-        after = parse_token(token)
+    if after:
         try:
             rest = [item for item in rest if place(item) > after]
         except TypeError:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 
 from services.consensus.api.convert_group import (
-    changed_member_from_request,
+    changes_from_request,
+    learner_from_request,
     member_id_from_request,
     member_to_proto,
-    new_member_from_request,
+    with_id,
 )
 from services.consensus.core.raft.model import MemberKind, RaftMember
 from services.shared.runtime.errors import InvalidField
@@ -23,18 +26,26 @@ def asked(**values: Any) -> pb.Member:
     return pb.Member(**{"name": "node4", "raft_endpoint": "h4:2", "api_endpoint": "h4:1", **values})
 
 
+def added(member: pb.Member, request_id: str = REQUEST) -> RaftMember:
+    return with_id(learner_from_request(member, "member"), request_id)
+
+
+def updated(member: pb.Member, known: RaftMember, paths: Sequence[str] = ()) -> RaftMember:
+    return replace(known, **changes_from_request(member, "member", paths))
+
+
 def test_new_member_is_a_learner_of_usual_preference() -> None:
-    member = new_member_from_request(asked(member_id=4), "member", REQUEST)
+    member = added(asked(member_id=4))
     assert member == RaftMember(
         4, name="node4", raft_endpoint="h4:2", api_endpoint="h4:1", kind=MemberKind.LEARNER, preference=50
     )
 
 
 def test_absent_id_is_drawn_from_the_request_so_that_a_repetition_means_the_same_member() -> None:
-    first = new_member_from_request(asked(), "member", REQUEST)
+    first = added(asked())
     assert first.member_id > 0
-    assert new_member_from_request(asked(), "member", REQUEST) == first
-    assert new_member_from_request(asked(), "member", REQUEST[:-1] + "2").member_id != first.member_id
+    assert added(asked()) == first
+    assert added(asked(), REQUEST[:-1] + "2").member_id != first.member_id
 
 
 @pytest.mark.parametrize(
@@ -50,20 +61,20 @@ def test_absent_id_is_drawn_from_the_request_so_that_a_repetition_means_the_same
 )
 def test_malformed_member_is_refused_by_field(values: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidField) as refused:
-        new_member_from_request(asked(**values), "member", REQUEST)
+        added(asked(**values))
     assert refused.value.field == field
 
 
 def test_update_leaves_what_is_not_given() -> None:
     known = RaftMember(4, "store", "node4", "h4:2", "h4:1", "h4:3", "east", 30, MemberKind.LEARNER)
-    assert changed_member_from_request(pb.Member(member_id=4), known) == known
-    moved = changed_member_from_request(pb.Member(member_id=4, raft_endpoint="h5:2", preference=0), known)
+    assert updated(pb.Member(member_id=4), known) == known
+    moved = updated(pb.Member(member_id=4, raft_endpoint="h5:2", preference=0), known)
     assert moved == RaftMember(4, "store", "node4", "h5:2", "h4:1", "h4:3", "east", 0, MemberKind.LEARNER)
 
 
 def test_promotion_in_waiting_survives_an_update() -> None:
     known = RaftMember(4, name="node4", kind=MemberKind.LEARNER, auto_promote=True)
-    assert changed_member_from_request(pb.Member(member_id=4, site="west"), known).auto_promote
+    assert updated(pb.Member(member_id=4, site="west"), known).auto_promote
 
 
 @pytest.mark.parametrize("member_id", [0, 2**63])
@@ -83,7 +94,7 @@ KNOWN = RaftMember(4, name="node4", raft_endpoint="h4:2", api_endpoint="h4:1", s
 
 def test_mask_changes_the_fields_it_names_also_to_empty() -> None:
     member = pb.Member(member_id=4, name="ignored")
-    changed = changed_member_from_request(member, KNOWN, ["site", "preference"])
+    changed = updated(member, KNOWN, ["site", "preference"])
     assert changed == RaftMember(4, name="node4", raft_endpoint="h4:2", api_endpoint="h4:1", site="", preference=50)
 
 
@@ -96,5 +107,5 @@ def test_mask_changes_the_fields_it_names_also_to_empty() -> None:
 )
 def test_mask_that_asks_for_too_much_is_refused(path: str, field: str) -> None:
     with pytest.raises(InvalidField) as refused:
-        changed_member_from_request(pb.Member(member_id=4), KNOWN, [path])
+        updated(pb.Member(member_id=4), KNOWN, [path])
     assert refused.value.field == field

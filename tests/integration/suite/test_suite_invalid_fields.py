@@ -1,0 +1,71 @@
+"""Every public method of a real node reports all invalid fields of a request in one error."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+import pytest
+from google.protobuf.message_factory import GetMessages
+from google.rpc import error_details_pb2
+from grpc_status import rpc_status
+
+from services.ctl.nodes import Service
+from services.shared.runtime.contract import contract_files, public_method_descriptors
+from services.shared.runtime.roles import INTERNAL_SERVICES
+from tests.support.lab import Lab
+from tests.support.suite import Suite
+
+pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
+
+_DURATION: Final = {"seconds": -1}
+_TIME: Final = {"seconds": 2**40}
+_MEMBER: Final = {"member_id": 2**63, "raft_endpoint": "node4", "api_endpoint": "node4", "preference": 101}
+INVALID: Final[dict[str, Any]] = {
+    **dict.fromkeys(("instance", "source", "target", "expected_target"), "db1:port"),
+    **dict.fromkeys(("request_id", "recovery_id", "replacement_id", "cluster_id"), "no UUID"),
+    **dict.fromkeys(("owner", "reason", "comment", "channel", "domain"), "two\nlines"),
+    **dict.fromkeys(("timeout", "catch_up_timeout", "delay", "hold", "expire_after"), _DURATION),
+    **dict.fromkeys(("at_time", "begin_time", "end_time", "since_time", "until_time"), _TIME),
+    **dict.fromkeys(("member", "new_member"), _MEMBER),
+    **dict.fromkeys(("kind", "rule"), 999),
+    **dict.fromkeys(("kinds", "states"), (999,)),
+    "old_member_id": 2**63,
+    "page_size": 1001,
+    "page_token": "!",
+}
+"""An invalid value for each name of a field, which has the same meaning in all requests."""
+
+
+def invalid_paths(request: Any) -> set[str]:
+    """Return the fields that a request sets; of the alternatives in a `oneof`, it keeps only the last."""
+    names = {field.name for field, _ in request.ListFields()}
+    members = {name for name in names if INVALID[name] is _MEMBER}
+    return names - members | {f"{name}.{attribute}" for name in members for attribute in _MEMBER}
+
+
+async def reported_paths(channel: Any, path: str, request: Any) -> set[str]:
+    # A stream is refused before its first response, so it can be called like any other method.
+    with pytest.raises(grpc.aio.AioRpcError) as refusal:
+        await channel.unary_unary(path)(request.SerializeToString(), timeout=30)
+    status, details = rpc_status.from_call(refusal.value), error_details_pb2.BadRequest()  # type: ignore[arg-type]
+    assert status is not None, (path, refusal.value)
+    assert any(detail.Unpack(details) for detail in status.details), (path, status)
+    return {violation.field for violation in details.field_violations}
+
+
+async def test_every_public_method_reports_all_invalid_fields(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1")
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet, within=120)
+        channel = suite.node(1).channel(Service.RECOVERY)
+        messages, unreported = GetMessages(contract_files()), {}
+        for path, method in public_method_descriptors().items():
+            request_type = messages[method.input_type.removeprefix(".")]
+            fields = {name: value for name, value in INVALID.items() if name in request_type.DESCRIPTOR.fields_by_name}
+            if fields and path.split("/")[1] not in INTERNAL_SERVICES:
+                request = request_type(**fields)
+                unreported[path] = invalid_paths(request) - await reported_paths(channel, path, request)
+    assert len(unreported) > 80
+    assert {path: fields for path, fields in unreported.items() if fields} == {}
