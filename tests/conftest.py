@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import AsyncIterator
 
 import pytest
 from hypothesis import settings
 
+from services.shared.runtime.values import CONFIG_VARIABLE
 from tests.support.lab import Lab
 
 # How long an example takes says more about the machine than about the code.
 settings.register_profile("primacy", deadline=None)
 settings.load_profile("primacy")
 
+os.environ[CONFIG_VARIABLE] = ""  # primacy may be installed on this machine.
 gc.disable()
 
 

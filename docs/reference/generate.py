@@ -4,73 +4,48 @@ from __future__ import annotations
 
 import ast
 import inspect
+import json
 import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator
-from datetime import timedelta
-from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
 import typer
-from pydantic.fields import FieldInfo
 
 from docs.reference.accounts import GRANTING_FILES, accounts_page, with_current_grants
 from docs.reference.wrap import GENERATED_MARK
-from services.analysis.settings import AnalysisSettings
-from services.consensus.settings import ConsensusSettings
 from services.ctl.app import app
-from services.ctl.settings import CtlSettings
-from services.discovery.settings import DiscoverySettings
-from services.gateway.settings import GatewaySettings
-from services.recovery.settings import RecoverySettings
+from services.ctl.configuration import KINDS, SETTINGS, default_of
+from services.shared.runtime.configuration import service_of, setting_keys
 from services.shared.runtime.contract import contract_comments, contract_files
 from services.shared.runtime.roles import REQUIRED
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.values import ALL_SERVICES
 
 HERE: Final = Path(__file__).parent
-SETTINGS: Final[dict[str, type[ServiceSettings]]] = {
-    "discovery": DiscoverySettings,
-    "analysis": AnalysisSettings,
-    "recovery": RecoverySettings,
-    "consensus": ConsensusSettings,
-    "gateway": GatewaySettings,
-    "The command line": CtlSettings,
-}
-_SIZES: Final = ((30, "GiB"), (20, "MiB"), (10, "KiB"))
 
 
 def settings_page() -> str:
     """Return the page of all settings."""
-    common = _names(ServiceSettings)
     lines = [
         "# Settings\n",
-        "Each process reads its settings from its environment, once, when it starts. Durations have a unit (`500ms`,",
-        "`2m`), sizes may have one (`16MiB`). Lists are JSON; lists of endpoints may also be written with commas:",
-        "`db1:3306,db2:3306`. An unknown name or an invalid value ends the start with exit code 78.\n",
-        "`primacy setting` changes the [settings that the whole group shares](../how-to/registry.md).\n",
-        "## All services\n",
-        "`PRIMACY_ALL_NODE` applies to all services; `PRIMACY_DISCOVERY_NODE` applies to one and takes precedence.\n"
-        "The prefix of the command line is `PRIMACY_CTL_`.\n",
-        *_settings_table(ServiceSettings, common),
+        f"This page lists all {len(SETTINGS)} settings of a node.\n",
+        "[Configure a node](../how-to/configure.md) explains the file and the variables.",
     ]
-    for title, kind in SETTINGS.items():
-        names = [name for name in _names(kind) if name not in common]
-        lines += [f"\n## {title}\n", f"`{kind.model_config['env_prefix']}…`\n", *_settings_table(kind, names)]
-    return GENERATED_MARK + "\n".join(lines) + "\n"
-
-
-def _names(kind: type[ServiceSettings]) -> list[str]:
-    return list(kind.model_fields)
-
-
-def _settings_table(kind: type[ServiceSettings], names: list[str]) -> Iterator[str]:
-    texts = {name: text for base in reversed(kind.__mro__) for name, text in _attribute_docs(base).items()}
-    yield "| setting | default | meaning |\n|---|---|---|"
-    for name in names:
-        field = kind.model_fields[name]
-        yield f"| `{name.upper()}` | {_default(field)} | {_cell(texts.get(name, ''))} |"
+    tables: dict[str, dict[str, str]] = {"": {}}
+    for kind in KINDS:
+        texts = {name: text for base in reversed(kind.__mro__) for name, text in _attribute_docs(base).items()}
+        for name, key in setting_keys(kind).items():
+            table, default = key.rpartition(".")[0], default_of(SETTINGS[key])
+            shown = "none" if default in (None, "", []) else f"`{json.dumps(default)}`"
+            is_own = table == service_of(kind) or key == "hooks"
+            variable = f"{kind.model_config['env_prefix'] if is_own else ALL_SERVICES}{name}".upper()
+            tables.setdefault(table, {})[key] = f"| `{key}` | {shown} | {_cell(texts[name])} | `{variable}` |"
+    for table, rows in tables.items():
+        lines += [f"\n## {table or 'The node'}\n", "| key | default | meaning | variable |\n|---|---|---|---|"]
+        lines += rows.values()
+    return "\n".join(lines) + "\n"
 
 
 def _attribute_docs(kind: type) -> dict[str, str]:
@@ -84,35 +59,6 @@ def _attribute_docs(kind: type) -> dict[str, str]:
         if isinstance(item, ast.AnnAssign) and isinstance(item.target, ast.Name) and isinstance(after, ast.Expr):
             docs[item.target.id] = str(ast.literal_eval(after.value))
     return docs
-
-
-def _default(field: FieldInfo) -> str:
-    value: Any = field.get_default(call_default_factory=True)
-    if field.is_required():
-        return "required"
-    match value:
-        case None | "" | ():
-            return "none"
-        case bool():
-            return "`true`" if value else "`false`"
-        case Enum():
-            return f"`{value.value}`"
-        case timedelta():
-            return f"`{_duration(value)}`"
-        case int() if value >= 1 << 16:
-            size = next((f"{value >> bits}{unit}" for bits, unit in _SIZES if value % (1 << bits) == 0), str(value))
-            return f"`{size}`"
-        case tuple() | list() | frozenset():
-            return ", ".join(f"`{each}`" for each in value)
-    return f"`{value}`"
-
-
-def _duration(value: timedelta) -> str:
-    milliseconds = round(value / timedelta(milliseconds=1))
-    for length, unit in ((86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")):
-        if milliseconds and milliseconds % length == 0:
-            return f"{milliseconds // length}{unit}"
-    return f"{milliseconds}ms"
 
 
 def _cell(text: str) -> str:

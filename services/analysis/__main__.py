@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 
@@ -12,7 +13,7 @@ import grpc
 from primacy.analysis.v1 import analysis_pb2_grpc, verdict_pb2_grpc
 
 from services.analysis.app import AnalysisApp
-from services.analysis.clients import DiscoveryClient, JournalClient, PeerClient
+from services.analysis.clients import DiscoveryClient, JournalClient, PeerClients
 from services.analysis.core.changelog import Past, Unwritten
 from services.analysis.metrics import make_gauges
 from services.analysis.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, AnalysisServicer, VerdictServicer
@@ -23,6 +24,8 @@ from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.grpc_client import open_channel, open_wide_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.peers import Peers
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
@@ -64,10 +67,8 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
         consensus = await channel_to(settings.consensus_endpoint)
         registry = RegistryClient(consensus, settings.consensus_endpoint, settings.peer_silence)
         recoveries = JournalClient(consensus, settings.consensus_endpoint, settings.peer_silence)
-        peers = [
-            PeerClient(await channel_to(endpoint), endpoint, settings.node, settings.peer_silence)
-            for endpoint in settings.peers
-        ]
+        peers = Peers(Service.ANALYSIS, settings, settings.consensus_endpoint, settings.peers)
+        channels.push_async_callback(peers.close)
         thread = ThreadPoolExecutor(1, thread_name_prefix="changelog")
 
         async def write(news: Unwritten) -> None:
@@ -81,7 +82,7 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
             settings.watcher_limit,
             registry=registry,
             recoveries=recoveries,
-            peers=peers,
+            peers=PeerClients(peers, settings.node, settings.peer_silence),
             node=settings.node,
             write=write,
             past=past,
@@ -105,10 +106,10 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
     return 0
 
 
-def main() -> int:
-    settings = start_service(AnalysisSettings, "analysis")
+def main(internal: Mapping[str, object] | None = None) -> int:
+    settings = start_service(AnalysisSettings, "analysis", internal)
     try:
-        store = ChangelogStore.open(settings.store_url)
+        store = ChangelogStore.open(settings.store_of(Service.ANALYSIS))
         past = store.load()
     except StoreUnusable as error:
         sys.stderr.write(f"analysis: {error}\n")

@@ -8,11 +8,12 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter, PreflightResponse
 
-from services.analysis.clients import JournalClient, PeerClient
+from services.analysis.clients import JournalClient, PeerClients
 from services.analysis.convert import inspection_from_proto
 from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
@@ -71,7 +72,7 @@ class AnalysisApp:
         *,
         registry: RegistryClient | None = None,
         recoveries: JournalClient | None = None,
-        peers: Sequence[PeerClient] = (),
+        peers: PeerClients | None = None,
         node: str = "",
         write: Callable[[Unwritten], Awaitable[None]] | None = None,
         past: Past | None = None,
@@ -92,7 +93,8 @@ class AnalysisApp:
         self._registry = registry
         self._recoveries = recoveries
         self._peers = peers
-        self._analyst = Analyst(limits, PeerVerdicts(node, [peer.endpoint for peer in peers]))
+        self._analyst = Analyst(limits, PeerVerdicts(node))
+        self._peer_tasks: dict[str, asyncio.Task[NoReturn]] = {}
         self._write = write
         if past is not None:
             self._analyst.changelog.restore(past)
@@ -108,13 +110,14 @@ class AnalysisApp:
 
     async def run(self) -> NoReturn:
         async with asyncio.TaskGroup() as tasks:
+            if self._peers is not None:
+                # A finding that is made before would seem to need the agreement of no other node.
+                await self._find_peers(tasks, self._peers)
             tasks.create_task(resubscribe(self._source.watch, self._take, self._note_lost))
             if self._registry is not None:
                 tasks.create_task(resubscribe(self._registry.watch, self._take_registry, self._lose_registry))
             if self._recoveries is not None:
                 tasks.create_task(resubscribe(self._recoveries.watch, self._take_recoveries, self._lose_recoveries))
-            for peer in self._peers:
-                tasks.create_task(self._follow_peer(peer))
             tasks.create_task(self._keep_changelog())
             tasks.create_task(self._keep_time())
             tasks.create_task(self._prove())
@@ -145,16 +148,31 @@ class AnalysisApp:
         """Log the loss of the journal; known recoveries stay in use: recovery reads the journal before it acts."""
         self._note_unavailable("journal", problem)
 
-    async def _follow_peer(self, peer: PeerClient) -> NoReturn:
+    async def _find_peers(self, tasks: asyncio.TaskGroup, peers: PeerClients) -> None:
+        """Follow the verdicts of the group's other members; return once the membership is known."""
+
+        def changed(endpoints: Sequence[str]) -> None:
+            for endpoint in self._peer_tasks.keys() - endpoints:
+                self._peer_tasks.pop(endpoint).cancel()
+                self._lost.discard(endpoint)
+            self._publish(self._analyst.set_peers(endpoints, self._clock()))
+            for endpoint in endpoints - self._peer_tasks.keys():
+                self._peer_tasks[endpoint] = tasks.create_task(self._follow_peer(peers, endpoint))
+
+        await self._health.set_all_serving(serving=False)
+        changed(await peers.membership.known())
+        tasks.create_task(peers.membership.follow(changed))
+
+    async def _follow_peer(self, peers: PeerClients, endpoint: str) -> NoReturn:
         async def take(message: PeerMessage, first: bool) -> None:
-            self._publish(self._analyst.take_peer_message(peer.endpoint, message, self._clock(), first=first))
-            self._note_available(peer.endpoint)
+            self._publish(self._analyst.take_peer_message(endpoint, message, self._clock(), first=first))
+            self._note_available(endpoint)
 
         async def lose(problem: str) -> None:
-            self._publish(self._analyst.lose_peer(peer.endpoint, self._clock()))
-            self._note_unavailable(peer.endpoint, problem)
+            self._publish(self._analyst.lose_peer(endpoint, self._clock()))
+            self._note_unavailable(endpoint, problem)
 
-        await resubscribe(peer.watch, take, lose)
+        await resubscribe(partial(peers.watch, endpoint), take, lose)
 
     async def _keep_changelog(self) -> NoReturn:
         while True:

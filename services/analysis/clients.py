@@ -25,6 +25,7 @@ from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.mapping import time_from_proto
+from services.shared.runtime.peers import Peers
 from services.shared.runtime.status import transport_message
 from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.follower import TopologyFollower
@@ -153,22 +154,22 @@ def _lost_gtids(recovery: recovery_pb2.Recovery) -> tuple[str, str]:
     return lost, ""
 
 
-class PeerClient:
-    """The analysis of one other node."""
+class PeerClients:
+    """The analysis of the other nodes."""
 
-    def __init__(self, channel: grpc.aio.Channel, endpoint: str, node: str, longest_silence: timedelta) -> None:
-        """Create a client.
+    def __init__(self, peers: Peers, node: str, longest_silence: timedelta) -> None:
+        """Create the clients.
 
         Args:
             longest_silence: A stream without a message for this long is dead; the server sends one per second.
         """
-        self._stub = verdict_pb2_grpc.VerdictServiceStub(channel)
-        self.endpoint = endpoint
+        self.membership = peers
         self._node = node
         self._silence = longest_silence
 
-    async def watch(self) -> AsyncGenerator[PeerMessage, None]:
-        call = self._stub.WatchVerdicts(verdict_pb2.WatchVerdictsRequest(node=self._node))
-        async with aclosing(follow(call, f"analysis at {self.endpoint}", self._silence)) as messages:
+    async def watch(self, endpoint: str) -> AsyncGenerator[PeerMessage, None]:
+        stub = verdict_pb2_grpc.VerdictServiceStub(self.membership.channel(endpoint))
+        call = stub.WatchVerdicts(verdict_pb2.WatchVerdictsRequest(node=self._node))
+        async with aclosing(follow(call, f"analysis at {endpoint}", self._silence)) as messages:
             async for message in messages:
                 yield peer_message_from_proto(message)

@@ -9,7 +9,8 @@ from pydantic import AfterValidator, PositiveInt
 from pydantic_settings import SettingsConfigDict
 
 from services.analysis.core.model import AnalysisLimits
-from services.shared.runtime.settings import Duration, HostPort, ServiceSettings
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.settings import Duration, HostPort, ServiceSettings, listener, local_endpoint
 from services.shared.runtime.values import parse_duration
 
 
@@ -29,22 +30,20 @@ class AnalysisSettings(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="PRIMACY_ANALYSIS_")
 
-    listen: HostPort = "127.0.0.1:14052"
+    listen: HostPort = listener(Service.ANALYSIS)
     """Address on which the API listens; port 0 selects a free port."""
-    discovery_endpoint: HostPort = "127.0.0.1:14051"
+    discovery_endpoint: HostPort = local_endpoint(Service.DISCOVERY)
     """Address of the discovery service of this node."""
     discovery_silence: Duration = parse_duration("3s")
     """A stream from discovery without a message for this long is dead; discovery sends at least one per second."""
-    consensus_endpoint: HostPort = "127.0.0.1:14054"
+    consensus_endpoint: HostPort = local_endpoint(Service.CONSENSUS)
     """Address of the consensus service of this node, which stores downtimes, maintenances, rules, policies and
     settings."""
-    peers: tuple[HostPort, ...] = ()
+    peers: tuple[HostPort, ...] | None = None
     """JSON list of the analysis services of the other nodes, whose findings are compared before a failover."""
     peer_silence: Duration = parse_duration("3s")
     """A stream from another node or from consensus without a message for this long is dead; they send one per
     second."""
-    store_url: str = "sqlite:///analysis.db"
-    """SQLAlchemy URL of the changelog of findings: SQLite (`sqlite://` stores nothing) or `mysql+pymysql://`."""
     watcher_limit: PositiveInt = 1000
     """Unread changes after which a watching client is disconnected; limits the memory that a stuck client can use."""
     reasonable_replication_lag: Duration = parse_duration("10s")

@@ -9,7 +9,7 @@ import os
 import secrets
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import NoReturn
 
@@ -32,16 +32,17 @@ from services.consensus.store.store import StoreOptions, open_store
 from services.consensus.store_health import StoreStatistics
 from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
 from services.shared.runtime.logs import start_logging
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.settings import PRIVATE, load_settings
 from services.shared.runtime.values import EXIT_CONFIG
 
 log = logging.getLogger("services.consensus")
 
 
-def main() -> None:
+def main(internal: Mapping[str, object] | None = None) -> None:
     """Run a member until SIGTERM, a store failure or a broken invariant."""
     os.umask(PRIVATE)
-    settings = load_settings(ConsensusSettings, os.environ)
+    settings = load_settings(ConsensusSettings, os.environ, internal)
     start_logging("consensus", settings.node, settings.log_level)
     statistics = StoreStatistics()
     store, stored = _open(settings, statistics)
@@ -57,7 +58,9 @@ def main() -> None:
 def _open(settings: ConsensusSettings, statistics: StoreStatistics) -> tuple[Store, StoredState]:
     identity = StoreIdentity(settings.group_id, settings.member.member_id, settings.group_name)
     with _store_errors():
-        store = open_store(settings.store_url, identity, replace(_options(settings), statistics=statistics))
+        store = open_store(
+            settings.store_of(Service.CONSENSUS), identity, replace(_options(settings), statistics=statistics)
+        )
         return store, store.load()
 
 
@@ -76,7 +79,7 @@ def _replace_store(settings: ConsensusSettings, stored: StoredState, why: str) -
     """Replace a store that cannot be trusted with an empty one under a new member id."""
     identity = StoreIdentity(stored.group_id, settings.member.member_id, settings.group_name)
     replacement = StoreReplacement(stored.member_id, stored.incarnation, secrets.randbits(48) or 1, why)
-    kept = renew_store(settings.store_url, identity, _options(settings), replacement)
+    kept = renew_store(settings.store_of(Service.CONSENSUS), identity, _options(settings), replacement)
     log.warning("consensus.store_replaced", extra={"member": replacement.member_id, "kept": str(kept or "")})
 
 

@@ -20,12 +20,30 @@ from services.consensus.core.raft.model import (
     configuration_of,
 )
 from services.consensus.core.state.group import FIRST_GROUP_VERSION, MAX_GROUP_VERSION
-from services.shared.runtime.settings import Duration, HostPort, ServiceSettings, Size
+from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.settings import (
+    Duration,
+    HostPort,
+    ServiceSettings,
+    Size,
+    bound,
+    derived,
+    listener,
+    local_endpoint,
+)
 
 _GROUPS: Final = uuid.UUID("6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11")
 _MAX_MEMBER_ID: Final = 2**63 - 1
 _MAX_MEMBERS: Final = 7
 _WAN: Final = {"heartbeat": "200ms", "election_min": "1200ms", "election_max": "2400ms"}
+
+
+def _endpoints(node: NodeAddress) -> dict[str, str]:
+    return {
+        "raft_endpoint": node.raft_endpoint,
+        "api_endpoint": node.endpoint(Service.CONSENSUS),
+        "recovery_endpoint": node.endpoint(Service.RECOVERY),
+    }
 
 
 class MemberSettings(BaseModel):
@@ -49,6 +67,15 @@ class MemberSettings(BaseModel):
     """Preference as leader: a ready member with a higher value takes over leadership; 0 = never leads, only votes.
     Used at the first start only; later, change it with `primacy consensus update`."""
 
+    @model_validator(mode="before")
+    @classmethod
+    def _address_fills_in(cls, values: object) -> object:
+        """Accept the `address` of a node in place of its three endpoints."""
+        if not isinstance(values, dict) or "address" not in values:
+            return values
+        endpoints = _endpoints(NodeAddress.parse(str(values["address"])))
+        return endpoints | {name: value for name, value in values.items() if name != "address"}
+
     def described(self) -> RaftMember:
         """Return this member for the configuration of a new group."""
         return RaftMember(**self.model_dump())
@@ -59,12 +86,10 @@ class ConsensusSettings(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="PRIMACY_CONSENSUS_", frozen=True, extra="forbid")
 
-    listen: HostPort = "127.0.0.1:14054"
+    listen: HostPort = listener(Service.CONSENSUS)
     """Address of the API."""
-    raft_listen: HostPort = "127.0.0.1:14055"
+    raft_listen: HostPort = derived(lambda values: bound(values["address"], values["bind"]).raft_endpoint)
     """Address for the other members."""
-    store_url: str = Field(default="sqlite:///consensus.db", repr=False)
-    """Database of this member only: `sqlite:///file` or `mysql://user:password@host:port/schema`."""
     acknowledged_file: Path | None = None
     """File that records what this member has acknowledged, so that an old copy of its database is recognised. Best
     in a directory that is not backed up and restored together with the database; unset = next to the database, or
@@ -74,22 +99,20 @@ class ConsensusSettings(ServiceSettings):
     group_name: str = "primacy"
     """Name of the group; distinguishes groups on the same network."""
     members: tuple[MemberSettings, ...] = ()
-    """All members, identical on every node; `node` says which one this is. Empty: a group with this member only.
-    Used at the first start only; later the group itself manages its membership."""
-    join: bool = False
-    """Wait to be added to an existing group instead of creating one. Needs `member_id`; `members` stays empty."""
+    """Only for a group that is created with all its members at once: tables with `member_id`, `name`, `address` and
+    optionally `site` and `preference`, identical on every node. Used at the first start only; later the group itself
+    manages its membership. Empty: this node creates a group of one, unless it has a `member_id`."""
     member_id: int = Field(default=0, ge=0, le=_MAX_MEMBER_ID)
-    """Id under which this member is added (`primacy consensus add`); never one that was used before. Only with
-    `join`."""
+    """Makes this node wait to be added to an existing group under this id, which was never used before."""
     peer_names: tuple[str, ...] = ()
     """Certificate names, or patterns such as `*.primacy.example.org`, of members that this one may not know yet:
     members of the group that it joins, or members that are added while it is down. Known members need not be
     listed."""
-    raft_endpoint: str = ""
-    """Address of a joining member for the other members; empty = `raft_listen`."""
-    api_endpoint: str = ""
-    """API address of a joining member; empty = `listen`."""
-    discovery_endpoint: str = ""
+    raft_endpoint: str = derived(lambda values: values["address"].raft_endpoint)
+    """Address of this member for the other members, unless `members` has it."""
+    api_endpoint: str = derived(lambda values: values["address"].endpoint(Service.CONSENSUS))
+    """Address of its API, likewise."""
+    discovery_endpoint: str = local_endpoint(Service.DISCOVERY)
     """Discovery service of this node. It confirms that a server or cluster exists before a downtime, policy or other
     item is stored for it. Empty: every name is accepted."""
     profile: Literal["lan", "wan"] = "lan"
@@ -170,18 +193,14 @@ class ConsensusSettings(ServiceSettings):
         if self.members and not self.join and all(member.name != self.node for member in self.members):
             raise ValueError(
                 f"members: none is named {self.node!r}, the value of `node`; "
-                "to add this member to an existing group, set `join`"
+                "to add this member to an existing group, set member_id in place of members"
             )
         return self
 
     @model_validator(mode="after")
     def _check_join(self) -> Self:
         if self.join and self.members:
-            raise ValueError("members: only for a new group; must be empty with `join`")
-        if self.join and not self.member_id:
-            raise ValueError("join: needs member_id, the id under which this member is added")
-        if self.member_id and not self.join:
-            raise ValueError("member_id: only with `join`; for a new group, set the ids in `members`")
+            raise ValueError("members: only for a new group; must be empty with `member_id`")
         return self
 
     @model_validator(mode="after")
@@ -192,6 +211,11 @@ class ConsensusSettings(ServiceSettings):
             raise ValueError("lease_margin must be at least one tick")
         self.core()
         return self
+
+    @property
+    def join(self) -> bool:
+        """Whether this member waits to be added to an existing group."""
+        return bool(self.member_id)
 
     @property
     def group(self) -> tuple[MemberSettings, ...]:
@@ -211,7 +235,6 @@ class ConsensusSettings(ServiceSettings):
         """Return the settings of this node for a member that joins under another id."""
         myself = self.member
         changed = {
-            "join": True,
             "member_id": member_id,
             "members": (),
             "raft_endpoint": myself.raft_endpoint,
@@ -223,8 +246,10 @@ class ConsensusSettings(ServiceSettings):
         return MemberSettings(
             member_id=member_id,
             name=self.node,
-            raft_endpoint=self.raft_endpoint or self.raft_listen,
-            api_endpoint=self.api_endpoint or self.listen,
+            raft_endpoint=self.raft_endpoint,
+            api_endpoint=self.api_endpoint,
+            recovery_endpoint=self.address.endpoint(Service.RECOVERY),
+            site=self.site,
         )
 
     @property

@@ -6,6 +6,8 @@ import os
 import sys
 from collections.abc import Sequence
 
+from services.shared.runtime.values import ALL_SERVICES, config_path
+
 _SETTINGS = "PRIMACY_CTL_"
 _INTERRUPTED = 130
 
@@ -35,7 +37,9 @@ def run(arguments: Sequence[str]) -> int:
 
 def _is_plain_probe(arguments: Sequence[str]) -> bool:
     """Return whether this is plain `health HOST:PORT`, which containers run every few seconds."""
-    if len(arguments) != 2 or arguments[0] != "health" or any(name.startswith(_SETTINGS) for name in os.environ):
+    if len(arguments) != 2 or arguments[0] != "health" or config_path(os.environ) is not None:
+        return False
+    if any(name.startswith((_SETTINGS, f"{ALL_SERVICES}TLS_")) for name in os.environ):
         return False
     host, _, port = arguments[1].rpartition(":")
     return bool(host) and port.isdigit()

@@ -72,6 +72,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "Set up and operate primacy": {
         "up": "up:up",
+        "config": "config:app",
         "routing": "routing:app",
         "certs": "certs:app",
         "token": "access:app",

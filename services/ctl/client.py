@@ -2,7 +2,7 @@
 
 A read uses the first node that is in contact with the majority (`Suite.current`). A call for the leader follows the
 redirection in `NOT_LEADER`. A stream continues on the next node when its node stops responding or is cut off. TLS files
-and tokens come from the environment.
+and tokens come from the environment, or on a node from its file.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from services.ctl.output import ListT, PageT, all_pages
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.status import RemoteError, parse_error
-from services.shared.runtime.values import ALL_SERVICES
+from services.shared.runtime.values import ALL_SERVICES, config_path
 
 if TYPE_CHECKING:
     from services.ctl.settings import CtlSettings
@@ -159,8 +159,9 @@ class NoNodeResponds(Exception):
 
 
 def load_ctl_settings() -> CtlSettings | None:
-    """Return the settings of the command line, None = no variable sets one: importing their module takes long."""
-    if not any(name.upper().startswith((SETTINGS_PREFIX, ALL_SERVICES)) for name in os.environ):
+    """Return the settings of the command line, None = there are none: importing their module takes long."""
+    has_variables = any(name.startswith((SETTINGS_PREFIX, ALL_SERVICES)) for name in os.environ)
+    if not has_variables and config_path(os.environ) is None:
         return None
     from services.ctl.settings import CtlSettings
     from services.shared.runtime.settings import load_settings

@@ -1,84 +1,22 @@
-"""Addresses of nodes, and the ports of their services, relative to a base port."""
+"""The nodes that a command contacts."""
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final
 
-DEFAULT_BASE_PORT: Final = 14051
+from services.shared.runtime.nodes import (
+    DEFAULT_BASE_PORT,
+    LAST_OFFSET,
+    RAFT_OFFSET,
+    NodeAddress,
+    Service,
+    join_host_port,
+)
+
+__all__ = ["DEFAULT_BASE_PORT", "LAST_OFFSET", "RAFT_OFFSET", "NodeAddress", "Service", "join_host_port"]
+
 DEFAULT_NODES: Final = f"127.0.0.1:{DEFAULT_BASE_PORT}"
-
-
-class Service(enum.Enum):
-    """The services of a node; the value is the offset from the node's base port."""
-
-    DISCOVERY = 0
-    ANALYSIS = 1
-    RECOVERY = 2
-    CONSENSUS = 3
-    GATEWAY = 5
-
-    @property
-    def label(self) -> str:
-        """Name for display; the package is `services.<label>`."""
-        return self.name.lower()
-
-
-RAFT_OFFSET: Final = 4
-"""Offset of the port on which consensus listens for other members."""
-LAST_OFFSET: Final = 5
-"""Offset of the last port of a node."""
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class NodeAddress:
-    """A node: its services listen on `base_port` and the five ports after it."""
-
-    host: str
-    base_port: int = DEFAULT_BASE_PORT
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Parse `host`, `host:base_port` or `[ipv6]:base_port`, or raise `ValueError`; a base port is in 1..65530."""
-        host, port = _split(text.strip())
-        if not host or any(character.isspace() or character == "/" for character in host):
-            raise ValueError(f"{text!r} is not host[:base_port]")
-        if not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535 - LAST_OFFSET:
-            raise ValueError(f"{text!r} must have a base port between 1 and {65535 - LAST_OFFSET}")
-        return cls(host, int(port))
-
-    @classmethod
-    def of_consensus(cls, endpoint: str, recovery_endpoint: str) -> Self | None:
-        """Return the node with these two endpoints; None if its ports are not consecutive."""
-        try:
-            api, recovery = cls.parse(endpoint), cls.parse(recovery_endpoint)
-            node = cls(api.host, api.base_port - Service.CONSENSUS.value)
-        except ValueError:
-            return None
-        return node if recovery == cls(node.host, node.base_port + Service.RECOVERY.value) else None
-
-    def endpoint(self, service: Service) -> str:
-        return join_host_port(self.host, self.base_port + service.value)
-
-    def __str__(self) -> str:
-        return join_host_port(self.host, self.base_port)
-
-
-def join_host_port(host: str, port: int) -> str:
-    """Return `host:port`, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _split(text: str) -> tuple[str, str]:
-    if text.startswith("["):
-        host, _, rest = text[1:].partition("]")
-        return host, rest.removeprefix(":") or str(DEFAULT_BASE_PORT)
-    host, separator, port = text.rpartition(":")
-    if not separator:
-        return text, str(DEFAULT_BASE_PORT)
-    return ("", "") if ":" in host else (host, port)
 
 
 def parse_nodes(text: str) -> tuple[NodeAddress, ...]:

@@ -66,7 +66,10 @@ class CommandSession(OptionGroup):
             asked = parse_nodes(nodes)
         except ValueError as error:
             raise CtlError(str(error), Exit.USAGE) from None
-        return cls(Suite(asked, parse_seconds(timeout), load_ctl_settings()), output, Renderer())
+        settings = load_ctl_settings()
+        if settings is not None and nodes == DEFAULT_NODES:
+            asked = (settings.local_address,)
+        return cls(Suite(asked, parse_seconds(timeout), settings), output, Renderer())
 
     def show(self, lines: Callable[[], Iterable[Line]], value: Message | Mapping[str, Any]) -> None:
         """Print the lines, or the value as one line of JSON."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pydantic import SecretStr, field_validator
+from pydantic import Field, SecretStr, field_validator
 from pydantic_settings import SettingsConfigDict
 
 from services.shared.runtime.settings import ServiceSettings
@@ -16,7 +16,7 @@ class CtlSettings(ServiceSettings):
 
     model_config = SettingsConfigDict(frozen=True, extra="forbid", env_prefix="PRIMACY_CTL_")
 
-    token: SecretStr = SecretStr("")
+    token: SecretStr = Field(default=SecretStr(""), repr=False)
     """Bearer token to call with, from `primacy token create`."""
     token_file: Path | None = None
     """File with it, instead."""

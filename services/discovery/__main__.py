@@ -6,6 +6,7 @@ import asyncio
 import logging
 import re
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -33,8 +34,9 @@ from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import SteadyClock
-from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.peers import Peers
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
@@ -81,7 +83,9 @@ async def serve(
     """
     stopped, clock = stop_signal(), SteadyClock()
     writer = StoreWriter(store, settings.store_delay, history=settings.history)
-    peers = {endpoint: open_channel(endpoint, settings) for endpoint in settings.peers}
+    peers = Peers(Service.DISCOVERY, settings, settings.consensus_endpoint, settings.peers)
+    channels = await peers.current()
+    learns_later = peers.endpoints is None
     app = DiscoveryApp(
         settings,
         clock,
@@ -90,19 +94,20 @@ async def serve(
         classifiers(settings),
         filters(settings),
         Naming(settings.name_method, settings.name_expiry, tuple(map(re.compile, settings.name_reject))),
-        await learn(remembered, peers),
+        await learn(remembered, channels),
     )
     resolver = SystemResolver(settings.name_timeout)
     resolver_of_callers = SystemResolver(settings.name_timeout)  # They may name hosts whose lookup hangs.
     telemetry = Telemetry(settings, "discovery")
     await telemetry.listen()
     make_gauges(telemetry.meter, app, settings.metrics_server_limit)
-    audit = None if settings.consensus_endpoint is None else to_consensus(settings.consensus_endpoint, settings)
-    interceptors = [PeersInterceptor(peers), *telemetry.interceptors]
+    audit = to_consensus(settings.consensus_endpoint, settings) if settings.consensus_endpoint else None
+    interceptors = [PeersInterceptor(peers.current), *telemetry.interceptors]
     server = GrpcServer(settings, DOMAIN, ERRORS, (SERVICE,), interceptors=interceptors, audit=audit)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
     reading = OperatorQueries(connection, settings.query_pool_size)
-    inspection = Inspector(app, reading, settings.recovery_mysql_user, settings.recovery_replication_user)
+    recovery_user = settings.mysql_user if settings.mysql_reader_user else ""
+    inspection = Inspector(app, reading, recovery_user, settings.mysql_replication_user)
     servicer = DiscoveryServicer(app, HistoryQueries(store), resolver_of_callers, inspection)
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(servicer, server.grpc)
     port = server.listen(settings.listen)
@@ -119,7 +124,9 @@ async def serve(
             await server.start()
             log.info("discovery.serving", extra={"port": port, "remembered": len(remembered.instances)})
             running = [tasks.create_task(_keep_health(server, app)), tasks.create_task(telemetry.run())]
-            if settings.consensus_endpoint is not None:
+            if learns_later:
+                running.append(tasks.create_task(_learn_later(app, peers)))
+            if settings.consensus_endpoint:
                 group = follow_consensus(settings.consensus_endpoint, settings, app, directory_read)
                 running.append(tasks.create_task(group))
             else:
@@ -138,7 +145,7 @@ async def serve(
         resolver.close()
         resolver_of_callers.close()
         telemetry.close()
-        await asyncio.gather(*(channel.close() for channel in peers.values()))
+        await peers.close()
         await asyncio.to_thread(writer.close)
 
 
@@ -156,6 +163,14 @@ async def _run(
     await app.run(prober, queries, writes, resolver)
 
 
+async def _learn_later(app: DiscoveryApp, peers: Peers) -> None:
+    """Probe the servers that the other nodes know, on a node that started before it knew the members of its group."""
+    await peers.known()
+    learned = await learn(Remembered(), await peers.current())
+    await app.wait_ready()
+    app.discover_many(instance.key for instance in learned.instances)
+
+
 async def _keep_health(server: GrpcServer, app: DiscoveryApp) -> None:
     was_serving: bool | None = None
     while True:
@@ -166,16 +181,16 @@ async def _keep_health(server: GrpcServer, app: DiscoveryApp) -> None:
         await asyncio.sleep(HEALTH_PERIOD_S)
 
 
-def main() -> int:
+def main(internal: Mapping[str, object] | None = None) -> int:
     """Run the service; return its exit code."""
-    settings = start_service(DiscoverySettings, "discovery")
+    settings = start_service(DiscoverySettings, "discovery", internal)
     try:
         probing = settings.probe_connection()
     except (OSError, ValueError) as error:
         sys.stderr.write(f"discovery: {error}\n")
         return EXIT_CONFIG
     try:
-        store = SqlStore.open(settings.store_url)
+        store = SqlStore.open(settings.store_of(Service.DISCOVERY))
         remembered = store.load()
     except StoreUnusable as error:
         sys.stderr.write(f"discovery: {error}\n")

@@ -38,8 +38,8 @@ _WITHIN_S: Final = 5.0
 class PeersInterceptor(HandlerInterceptor):
     """Forwards requests that succeeded on this node, except those with the metadata `primacy-forward: never`."""
 
-    def __init__(self, peers: Mapping[str, grpc.aio.Channel]) -> None:
-        """Create the interceptor with channels to the other nodes, by endpoint; the caller closes them."""
+    def __init__(self, peers: Callable[[], Awaitable[Mapping[str, grpc.aio.Channel]]]) -> None:
+        """Create the interceptor; `peers` returns the channels to the other nodes, by endpoint."""
         self._peers = peers
 
     def wrap(self, handler: Any, method: str) -> Any:
@@ -53,13 +53,14 @@ class PeersInterceptor(HandlerInterceptor):
             if NEVER in tuple(context.invocation_metadata() or ()):
                 return response
             payload = request.SerializeToString()
-            await asyncio.gather(*(self._send(endpoint, method, payload) for endpoint in self._peers))
+            peers = await self._peers()
+            await asyncio.gather(*(self._send(*peer, method, payload) for peer in peers.items()))
             return response
 
         return call
 
-    async def _send(self, endpoint: str, method: str, request: bytes) -> None:
-        call: Any = self._peers[endpoint].unary_unary(method)
+    async def _send(self, endpoint: str, channel: grpc.aio.Channel, method: str, request: bytes) -> None:
+        call: Any = channel.unary_unary(method)
         try:
             await call(request, timeout=_WITHIN_S, metadata=(NEVER, *forwarded_caller()))
         except grpc.aio.AioRpcError as error:

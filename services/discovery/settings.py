@@ -16,7 +16,8 @@ from services.discovery.core.naming import NameMethod
 from services.discovery.core.schedule import Pool
 from services.shared.mysql.access import MysqlAccess
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.runtime.settings import Duration, HostPort
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.settings import Duration, HostPort, OptionalHostPort, listener, local_endpoint
 from services.shared.topology.key import InstanceKey
 
 
@@ -26,18 +27,16 @@ class DiscoverySettings(MysqlAccess):
     model_config = SettingsConfigDict(frozen=True, extra="forbid", env_prefix="PRIMACY_DISCOVERY_")
 
     # Serving and storing.
-    listen: HostPort = "127.0.0.1:14051"
+    listen: HostPort = listener(Service.DISCOVERY)
     """Address on which the API listens."""
-    consensus_endpoint: HostPort | None = None
-    """Address of the consensus service of this node, which provides cluster ids and epochs. None: run without
+    consensus_endpoint: OptionalHostPort = local_endpoint(Service.CONSENSUS)
+    """Address of the consensus service of this node, which provides cluster ids and epochs. Empty: run without
     consensus."""
-    peers: tuple[HostPort, ...] = ()
+    peers: tuple[HostPort, ...] | None = None
     """Addresses of the discovery services of the other nodes, to which requests to discover or forget servers are
     forwarded."""
     metrics_server_limit: int = 500
     """Up to this number of servers, each has its own metrics (lag, state); 0 = never."""
-    store_url: str = "sqlite:///discovery.db"
-    """SQLAlchemy URL of the store of last known instances: SQLite or `mysql+pymysql://`."""
     history: Duration = timedelta(days=30)
     """How long the history of servers is stored."""
     store_delay: Duration = timedelta(seconds=3)
@@ -132,11 +131,6 @@ class DiscoverySettings(MysqlAccess):
     """Timeout of a write probe, after which the write counts as blocked and its connection is closed."""
 
     # Preflights.
-    recovery_mysql_user: str = ""
-    """Account of recoveries, whose privileges a preflight checks. Empty: recoveries use `mysql_user`."""
-    recovery_replication_user: str = ""
-    """The `replication_user` of recoveries, which a former primary uses to replicate; a preflight reports if it is
-    needed but missing."""
     preflight_timeout: Duration = timedelta(seconds=2)
     """Timeout of a query of a preflight."""
 
@@ -211,7 +205,7 @@ class DiscoverySettings(MysqlAccess):
     def probe_connection(self) -> ConnectionSettings:
         """Return the settings for connections of probes; raise `OSError` if a password or certificate is unreadable."""
         return replace(
-            self.connection(self.connect_timeout),
+            self.connection(self.connect_timeout, reader=True),
             read_timeout=self.probe_timeout,
             write_timeout=self.probe_timeout,
             program_name="primacy-discovery",

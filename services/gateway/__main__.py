@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
@@ -24,6 +24,8 @@ from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_client import open_wide_channel
 from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.peers import Peers
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.tracing import Tracing
@@ -70,8 +72,10 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
         orchestrator = OrchestratorApi(ServiceClient(calls, methods), directory)
         console = Console(settings, channels)
         app = Gateway(settings, authentication, calls, methods, routing, orchestrator, console)
+        peers = Peers(Service.GATEWAY, settings, settings.consensus_endpoint, settings.peers)
+        stack.push_async_callback(peers.close)
         async with asyncio.TaskGroup() as tasks:
-            followers = [tasks.create_task(directory.run()), tasks.create_task(clusters.run())]
+            followers = list(map(tasks.create_task, (directory.run(), clusters.run(), peers.follow(console.set_peers))))
             tasks.create_task(listener.serve(app))
             try:
                 yield listener.port
@@ -96,9 +100,9 @@ async def serve(settings: GatewaySettings) -> int:
     return 0
 
 
-def main() -> int:
+def main(internal: Mapping[str, object] | None = None) -> int:
     os.nice(_NICENESS)
-    settings = start_service(GatewaySettings, "gateway")
+    settings = start_service(GatewaySettings, "gateway", internal)
     tune_for_latency()
     return asyncio.run(serve(settings))
 

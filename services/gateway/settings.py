@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pydantic_settings import SettingsConfigDict
 
-from services.shared.runtime.settings import HostPort, ServiceSettings
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.settings import HostPort, ServiceSettings, listener, local_endpoint
 
 
 class GatewaySettings(ServiceSettings):
@@ -12,17 +13,17 @@ class GatewaySettings(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="PRIMACY_GATEWAY_")
 
-    listen: HostPort = "127.0.0.1:14056"
+    listen: HostPort = listener(Service.GATEWAY)
     """Address on which HTTP, or with TLS files HTTPS, is served; port 0 selects a free port."""
-    discovery_endpoint: HostPort = "127.0.0.1:14051"
+    discovery_endpoint: HostPort = local_endpoint(Service.DISCOVERY)
     """Address of the discovery service of this node."""
-    analysis_endpoint: HostPort = "127.0.0.1:14052"
+    analysis_endpoint: HostPort = local_endpoint(Service.ANALYSIS)
     """Address of the analysis service of this node."""
-    recovery_endpoint: HostPort = "127.0.0.1:14053"
+    recovery_endpoint: HostPort = local_endpoint(Service.RECOVERY)
     """Address of the recovery service of this node."""
-    consensus_endpoint: HostPort = "127.0.0.1:14054"
+    consensus_endpoint: HostPort = local_endpoint(Service.CONSENSUS)
     """Address of the consensus service of this node."""
-    peers: tuple[HostPort, ...] = ()
+    peers: tuple[HostPort, ...] | None = None
     """Addresses at which browsers reach the gateways of the other nodes. An open page of the web console continues
     there when this node does not respond."""
     metrics_sources: tuple[HostPort, ...] = ()

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import sys
 import uuid
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -151,9 +151,9 @@ def credentials(settings: RecoverySettings) -> Credentials:
         return ReplicationAccount(user, read_setting_file(file, "", str)) if user else None
 
     return Credentials(
-        settings.replication_credentials_query,
-        account(settings.replication_user, settings.replication_password_file),
-        account(settings.clone_user, settings.clone_password_file),
+        settings.mysql_replication_credentials_query,
+        account(settings.mysql_replication_user, settings.mysql_replication_password_file),
+        account(settings.mysql_clone_user, settings.mysql_clone_password_file),
     )
 
 
@@ -417,8 +417,8 @@ async def report_health(server: GrpcServer, feeds: Feeds, changed: asyncio.Event
         changed.clear()
 
 
-def main() -> int:
-    settings = start_service(RecoverySettings, "recovery")
+def main(internal: Mapping[str, object] | None = None) -> int:
+    settings = start_service(RecoverySettings, "recovery", internal)
     try:
         inputs = Inputs.read(settings)
     except UnusableFile as error:

@@ -13,7 +13,8 @@ from services.recovery.core.key_value_entries import StoreAddress
 from services.recovery.core.proxysql import WriterHostgroup
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode
-from services.shared.runtime.settings import Duration, HostPort, OptionalHostPort
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.settings import Duration, HostPort, OptionalHostPort, derived, listener, local_endpoint
 
 
 def parse_key_prefix(value: object) -> str:
@@ -38,33 +39,18 @@ class RecoverySettings(MysqlAccess):
 
     model_config = SettingsConfigDict(frozen=True, extra="forbid", env_prefix="PRIMACY_RECOVERY_")
 
-    listen: HostPort = "127.0.0.1:14053"
+    listen: HostPort = listener(Service.RECOVERY)
     """Address of the API; port 0 uses any free port."""
-    discovery_endpoint: HostPort = "127.0.0.1:14051"
+    discovery_endpoint: HostPort = local_endpoint(Service.DISCOVERY)
     """Address of discovery on this node."""
-    analysis_endpoint: HostPort = "127.0.0.1:14052"
+    analysis_endpoint: HostPort = local_endpoint(Service.ANALYSIS)
     """Address of analysis on this node."""
-    consensus_endpoint: HostPort = "127.0.0.1:14054"
+    consensus_endpoint: HostPort = local_endpoint(Service.CONSENSUS)
     """Address of consensus on this node. It must be on the same host, because lease times use the host's clock."""
-    gateway_endpoint: OptionalHostPort = ""
+    gateway_endpoint: OptionalHostPort = local_endpoint(Service.GATEWAY)
     """Address of the gateway on this node, whose health then counts for the verdict. Empty: the node has none."""
     stream_silence: Duration = timedelta(seconds=5)
     """A stream without messages for this long is considered dead; the other services send at least one per second."""
-
-    replication_user: str = ""
-    """Replication account for a server that has no channel yet, such as a primary that becomes a replica. Empty: the
-    account that another server of the cluster has stored for its own channel; this requires SELECT on
-    `mysql.slave_master_info` for primacy's account."""
-    replication_password_file: Path | None = None
-    """File with the password of `replication_user`."""
-    clone_user: str = ""
-    """Account with `BACKUP_ADMIN` only, with which a server copies the data of another in a rebuild. The server gets
-    its password in clear text. Empty: the account of recoveries, which may change every server."""
-    clone_password_file: Path | None = None
-    """File with the password of `clone_user`."""
-    replication_credentials_query: str = ""
-    """SQL statement that returns a replication account and its password in the first two columns. It runs on a server
-    of the cluster and takes precedence over `replication_user`. Empty: none."""
 
     policy: Mode = Mode.ACT
     """`observe` and `advise`: never change a server, not even on request. `act`: recover automatically and on request,
@@ -130,7 +116,7 @@ class RecoverySettings(MysqlAccess):
     link_url: str = ""
     """URL of a page about a recovery, for messages, with `{recovery_id}` or `{trace_id}`; empty = none."""
 
-    export_dir: Path = Path("exports")
+    export_dir: Path = derived(lambda values: values["data_dir"] / "exports")
     """Directory for exports of errant transactions, created when needed. After a rebuild it has their only copy."""
 
     audit_file: Path | None = None

@@ -243,7 +243,6 @@ class Group:
         shared = {name: value for name, value in self.members[0].environment.items() if name not in own}
         member.environment = {**shared, **own}
         del member.environment[listed]
-        member.environment["PRIMACY_CONSENSUS_JOIN"] = "true"
         member.environment["PRIMACY_CONSENSUS_MEMBER_ID"] = str(member_id)
         return member
 
@@ -308,6 +307,9 @@ def _environment(member: MemberProcess, members: tuple[MemberProcess, ...]) -> d
         "PRIMACY_CONSENSUS_NODE": member.name,
         "PRIMACY_CONSENSUS_LISTEN": member.api_endpoint,
         "PRIMACY_CONSENSUS_RAFT_LISTEN": f"127.0.0.1:{member.raft_port}",
+        "PRIMACY_CONSENSUS_API_ENDPOINT": member.api_endpoint,
+        "PRIMACY_CONSENSUS_RAFT_ENDPOINT": f"127.0.0.1:{member.raft_port}",
+        "PRIMACY_CONSENSUS_DISCOVERY_ENDPOINT": "",
         "PRIMACY_CONSENSUS_STORE_URL": f"sqlite:///{member.database}",
         "PRIMACY_CONSENSUS_MEMBERS": json.dumps(listed),
         "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE": "true",

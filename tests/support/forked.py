@@ -22,6 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from services.shared.runtime.values import CONFIG_VARIABLE
+
 REPOSITORY: Final = Path(__file__).parents[2]
 
 
@@ -54,7 +56,7 @@ class ForkedProcess:
         """
         request = {
             "module": module,
-            "environment": dict(environment),
+            "environment": {CONFIG_VARIABLE: "", **environment},  # primacy may be installed on this machine.
             "directory": str(directory),
             "arguments": list(arguments),
             "namespace": namespace,

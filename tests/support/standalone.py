@@ -24,7 +24,8 @@ class StandaloneService:
         """Start it in a directory, which is made if need be; names of settings have no prefix."""
         self.name = name
         self.directory = directory
-        given = {"LISTEN": "127.0.0.1:0", "STORE_URL": f"sqlite:///{directory}/{name}.db", **settings}
+        given = {"LISTEN": "127.0.0.1:0", "PEERS": "[]", **({"CONSENSUS_ENDPOINT": ""} if name == "discovery" else {})}
+        given |= settings
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("PRIMACY_")}
         self._environment = inherited | {f"PRIMACY_{name}_{each}".upper(): value for each, value in given.items()}
         directory.mkdir(exist_ok=True)

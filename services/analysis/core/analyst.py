@@ -166,6 +166,10 @@ class Analyst:
             touched = set(self._view.instances)
         return self._judge(touched, now)
 
+    def set_peers(self, peers: Sequence[str], now: datetime) -> FindingChanges | None:
+        """Apply a change of the other nodes, by endpoint; return the changes of findings on this node."""
+        return self._judge_observed(self._findings, now) if self._peers.set_peers(peers) else None
+
     def take_peer_message(
         self, peer: str, message: PeerMessage, now: datetime, *, first: bool
     ) -> FindingChanges | None:

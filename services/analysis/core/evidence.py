@@ -160,6 +160,12 @@ class PeerVerdicts:
         self._node = node
         self._peers = {peer: _Peer(peer) for peer in peers}
 
+    def set_peers(self, peers: Sequence[str]) -> bool:
+        """Keep the verdicts of these nodes only, of which new ones are silent; return whether the nodes changed."""
+        before = self._peers
+        self._peers = {peer: before.get(peer) or _Peer(peer) for peer in peers}
+        return self._peers.keys() != before.keys()
+
     def take(self, peer: str, message: PeerMessage, now: datetime, *, first: bool = False) -> set[InstanceKey]:
         """Apply a message from a node; return the instances for which its verdict may have changed.
 

@@ -168,7 +168,7 @@ async def add(
 ) -> None:
     """Add a member. It becomes a voter as soon as it has caught up.
 
-    Start the new member with PRIMACY_CONSENSUS_JOIN=true and PRIMACY_CONSENSUS_MEMBER_ID set to its id, before or after
+    Start the new member with PRIMACY_CONSENSUS_MEMBER_ID set to its id, before or after
     this command.
     """
     request = pb.AddMemberRequest(member=new.member, auto_promote=not learner, force=force, **options.fields)

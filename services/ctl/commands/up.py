@@ -34,6 +34,7 @@ from services.ctl.up.layout import (
 )
 from services.ctl.up.supervisor import Event, Supervisor, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
+from services.shared.runtime.values import CONFIG_VARIABLE
 
 
 class Policy(enum.StrEnum):
@@ -88,6 +89,7 @@ def up(
     directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
     (PRIMACY_DISCOVERY_POLL=1s); a port for metrics applies to the first node, like --base-port.
     """
+    os.environ.setdefault(CONFIG_VARIABLE, "")  # The file of an installed node does not describe these nodes.
     options = SuiteOptions(
         data=(data or default_data()).expanduser().absolute(),
         node_count=nodes,

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import DEFAULT_BASE_PORT, RAFT_OFFSET, NodeAddress, Service, join_host_port
+from services.ctl.nodes import DEFAULT_BASE_PORT, RAFT_OFFSET, NodeAddress, Service
 
 HOST: Final = "127.0.0.1"
 PORT_STEP: Final = 10
@@ -110,9 +110,7 @@ def _members(options: SuiteOptions) -> str:
             {
                 "member_id": number,
                 "name": name,
-                "raft_endpoint": join_host_port(node.host, node.base_port + RAFT_OFFSET),
-                "api_endpoint": node.endpoint(Service.CONSENSUS),
-                "recovery_endpoint": node.endpoint(Service.RECOVERY),
+                "address": str(node),
                 "site": "local",
             }
             for number, (name, node) in enumerate(_named_nodes(options), start=1)
@@ -121,7 +119,8 @@ def _members(options: SuiteOptions) -> str:
 
 
 def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Service, members: str) -> ProcessSpec:
-    settings = {"NODE": name, "LISTEN": node.endpoint(service), **_own_settings(options, name, node, service, members)}
+    settings = {"NODE": name, "ADDRESS": str(node), "DATA_DIR": str(options.data / name)}
+    settings |= {key: str(value) for key, value in _own_settings(options, service, members).items() if value}
     prefix = f"PRIMACY_{service.name}_"
     settings |= _per_node_settings(options, prefix, name, node)
     raft = (node.base_port + RAFT_OFFSET,) if service is Service.CONSENSUS else ()
@@ -149,60 +148,19 @@ def _per_node_settings(options: SuiteOptions, prefix: str, name: str, node: Node
     return apart
 
 
-def _own_settings(
-    options: SuiteOptions, name: str, node: NodeAddress, service: Service, members: str
-) -> dict[str, str]:
-    discovery, analysis, consensus = (
-        node.endpoint(other) for other in (Service.DISCOVERY, Service.ANALYSIS, Service.CONSENSUS)
-    )
-    store = f"sqlite:///{options.data / name / f'{service.label}.db'}"
-    match service:
-        case Service.DISCOVERY:
-            seeds = {"SEEDS": json.dumps(options.seeds)} if options.seeds else {}
-            own = {"STORE_URL": store, "CONSENSUS_ENDPOINT": consensus, **_peers(options, node, service)}
-            return {**own, **_reader(options), **seeds}
-        case Service.ANALYSIS:
-            return {
-                "STORE_URL": store,
-                "DISCOVERY_ENDPOINT": discovery,
-                "CONSENSUS_ENDPOINT": consensus,
-                **_peers(options, node, service),
-            }
-        case Service.RECOVERY:
-            policy = {"POLICY": options.policy} if options.policy else {}
-            endpoints = {
-                "DISCOVERY_ENDPOINT": discovery,
-                "ANALYSIS_ENDPOINT": analysis,
-                "CONSENSUS_ENDPOINT": consensus,
-                "GATEWAY_ENDPOINT": node.endpoint(Service.GATEWAY),
-            }
-            return {**endpoints, **_account(options), **policy, "EXPORT_DIR": str(options.data / name / "exports")}
-        case Service.GATEWAY:
-            endpoints = {f"{other.name}_ENDPOINT": node.endpoint(other) for other in Service if other is not service}
-            return {**endpoints, **_peers(options, node, service)}
-        case Service.CONSENSUS:
-            raft = join_host_port(node.host, node.base_port + RAFT_OFFSET)
-            return {"STORE_URL": store, "RAFT_LISTEN": raft, "MEMBERS": members, "DISCOVERY_ENDPOINT": discovery}
-
-
-def _peers(options: SuiteOptions, node: NodeAddress, service: Service) -> dict[str, str]:
-    others = [other.endpoint(service) for other in nodes_of(options) if other != node]
-    return {"PEERS": json.dumps(others)} if others else {}
-
-
-def _account(options: SuiteOptions) -> dict[str, str]:
-    user = {"MYSQL_USER": options.mysql_user} if options.mysql_user else {}
-    file = options.mysql_password_file
-    return {**user, **({"MYSQL_PASSWORD_FILE": str(file)} if file else {})}
-
-
-def _reader(options: SuiteOptions) -> dict[str, str]:
-    """Return the account of discovery; the preflight checks the privileges of the account for recoveries."""
-    if not options.reader_user:
-        return _account(options)
-    file = options.reader_password_file or options.mysql_password_file
-    recovers = {"RECOVERY_MYSQL_USER": options.mysql_user} if options.mysql_user else {}
-    return {"MYSQL_USER": options.reader_user, **recovers, **({"MYSQL_PASSWORD_FILE": str(file)} if file else {})}
+def _own_settings(options: SuiteOptions, service: Service, members: str) -> dict[str, object]:
+    accounts = {
+        "MYSQL_USER": options.mysql_user,
+        "MYSQL_PASSWORD_FILE": options.mysql_password_file,
+        "MYSQL_READER_USER": options.reader_user,
+        "MYSQL_READER_PASSWORD_FILE": options.reader_password_file,
+    }
+    settings: dict[Service, dict[str, object]] = {
+        Service.DISCOVERY: {**accounts, "SEEDS": ",".join(options.seeds)},
+        Service.RECOVERY: {**accounts, "POLICY": options.policy},
+        Service.CONSENSUS: {"MEMBERS": members},
+    }
+    return settings.get(service, {})
 
 
 _SHAPE_FILE: Final = "suite.json"

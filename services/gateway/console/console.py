@@ -7,7 +7,7 @@ permissions of the reader.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from importlib import resources
 from typing import Final
 
@@ -35,9 +35,8 @@ class Console:
     """The web console of a node."""
 
     def __init__(self, settings: GatewaySettings, channels: Mapping[str, grpc.aio.Channel]) -> None:
-        scheme = "https" if settings.tls_enabled else "http"
-        self._peers = [f"{scheme}://{peer}" for peer in settings.peers]
-        self._policy = _policy(self._peers)
+        self._scheme = "https" if settings.tls_enabled else "http"
+        self._peers: list[str] = []
         self._trace_url = settings.trace_url
         self._upstream = BoardFeed(channels)
         self._stopping = False
@@ -47,6 +46,10 @@ class Console:
             if file.name.rpartition(".")[2] in _TYPES
         }
 
+    def set_peers(self, endpoints: Sequence[str]) -> None:
+        """Name the gateways of the other nodes, where an open page continues when this node does not respond."""
+        self._peers = [f"{self._scheme}://{endpoint}" for endpoint in endpoints]
+
     def page(self, request: Request) -> Response | None:
         """Return a file of the console; None for any other path."""
         name = "index.html" if request.path in _START else request.path.removeprefix(_FILES)
@@ -54,7 +57,7 @@ class Console:
             return None
         headers = [(b"referrer-policy", b"no-referrer")]
         if name == "index.html":
-            headers.append((b"content-security-policy", self._policy))
+            headers.append((b"content-security-policy", _policy(self._peers)))
         return Response(200, self._files[name], _TYPES[name.rpartition(".")[2]], tuple(headers))
 
     async def feed(self, caller: Callable[[], Caller | None], receive: Receive, send: Send) -> Response | None:

@@ -6,7 +6,7 @@ import ssl
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import BeforeValidator, model_validator
+from pydantic import BeforeValidator, Field, model_validator
 
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.reloading import Reloading
@@ -48,6 +48,24 @@ class MysqlAccess(ServiceSettings):
     """Account on the servers; `docs/how-to/install.md` lists its privileges."""
     mysql_password_file: Path | None = None
     """File with the password, read at each login; unset: no password."""
+    mysql_reader_user: str = ""
+    """Account with which discovery reads servers. Empty: `mysql.user`."""
+    mysql_reader_password_file: Path | None = None
+    """File with the password of `mysql.reader_user`; unset: `mysql.password_file`."""
+    mysql_replication_user: str = ""
+    """Replication account for a server that has no channel yet, such as a primary that becomes a replica. Empty: the
+    account that another server of the cluster has stored for its own channel; this requires SELECT on
+    `mysql.slave_master_info` for primacy's account."""
+    mysql_replication_password_file: Path | None = None
+    """File with the password of `mysql.replication_user`."""
+    mysql_replication_credentials_query: str = Field(default="", repr=False)
+    """SQL statement that returns a replication account and its password in the first two columns. It runs on a server
+    of the cluster and takes precedence over `mysql.replication_user`. Empty: none."""
+    mysql_clone_user: str = ""
+    """Account with `BACKUP_ADMIN` only, with which a server copies the data of another in a rebuild. The server gets
+    its password in clear text. Empty: `mysql.user`, which may change every server."""
+    mysql_clone_password_file: Path | None = None
+    """File with the password of `mysql.clone_user`."""
     mysql_tls: TlsMode = "off"
     """`required`: connect only with TLS. `preferred`: use TLS if the server offers it, for fleets in which some
     servers lack it; an attacker on the network can then disable it. One TLS context serves all connections."""
@@ -93,15 +111,17 @@ class MysqlAccess(ServiceSettings):
             context.load_cert_chain(self.mysql_tls_cert_file, self.mysql_tls_key_file)
         return context
 
-    def connection(self, connect_timeout: Duration) -> ConnectionSettings:
-        """Return the connection settings; raise `OSError` if a password, key or certificate cannot be read."""
+    def connection(self, connect_timeout: Duration, *, reader: bool = False) -> ConnectionSettings:
+        """Return the settings of an account; raise `OSError` if a password, key or certificate cannot be read."""
         tls_files = filter(None, (self.mysql_tls_ca_file, self.mysql_tls_cert_file, self.mysql_tls_key_file))
         read_tls = None if self.mysql_tls == "off" else Reloading(self._tls_context, *tls_files)
         key_file = self.mysql_server_key_file
-        file = self.mysql_password_file
+        user, file = self.mysql_user, self.mysql_password_file
+        if reader and self.mysql_reader_user:
+            user, file = self.mysql_reader_user, self.mysql_reader_password_file or file
         read_password = None if file is None else Reloading(lambda: read_secret(file), file)
         return ConnectionSettings(
-            self.mysql_user,
+            user,
             "" if read_password is None else read_password(),
             read_password=read_password,
             tls=None if read_tls is None else read_tls(),

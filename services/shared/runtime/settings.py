@@ -1,26 +1,25 @@
-"""Settings: one immutable class per service, read from the environment once, in `__main__`."""
+"""Settings: one immutable class per service, read in `__main__`; `configuration` says from where."""
 
 from __future__ import annotations
 
-import difflib
 import logging
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Annotated, Any, Final, Self, TypeVar
 
-from pydantic import BeforeValidator, Field, ValidationError, field_validator, model_validator
-from pydantic.fields import FieldInfo
-from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
+from pydantic import BeforeValidator, Field, PlainValidator, field_validator, model_validator
+from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
 
+from services.shared.runtime.configuration import InvalidSettings, read_settings
 from services.shared.runtime.logs import start_logging
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.process import raise_file_limit
 from services.shared.runtime.roles import Roles
 from services.shared.runtime.values import (
-    ALL_SERVICES,
     EXIT_CONFIG,
     is_loopback,
     parse_duration,
@@ -101,17 +100,34 @@ def parse_log_level(value: object) -> str:
 LogLevel = Annotated[str, BeforeValidator(parse_log_level)]
 
 
-class _Environment(EnvSettingsSource):
-    """Also accepts comma-separated lists, such as `db1:3306,db2:3306`, in addition to JSON."""
+Address = Annotated[NodeAddress, NoDecode, PlainValidator(lambda value: NodeAddress.parse(str(value)))]
+_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  With the loopback address of each.
 
-    def decode_complex_value(self, field_name: str, field: FieldInfo, value: Any) -> Any:
-        """Return the value of a setting that is not a plain string; invalid values are left to the validation."""
-        try:
-            return super().decode_complex_value(field_name, field, value)
-        except ValueError:
-            if field.annotation == tuple[HostPort, ...]:
-                return [part.strip() for part in value.split(",")]
-            return value  # A pattern may contain a comma.
+
+def bound(address: NodeAddress, bind: str) -> NodeAddress:
+    """Return where the services of a node listen, from the settings with these names."""
+    everywhere = "::" if ":" in address.host else "0.0.0.0"  # noqa: S104  `listener_problem` demands TLS for it.
+    return NodeAddress(bind or (address.host if is_loopback(str(address)) else everywhere), address.base_port)
+
+
+def _local(address: NodeAddress, bind: str) -> NodeAddress:
+    host = bound(address, bind).host
+    return NodeAddress(_WILDCARDS.get(host, host), address.base_port)
+
+
+def derived(compute: Callable[[dict[str, Any]], Any]) -> Any:
+    """Declare a field whose default is computed from the values of the fields before it, by name."""
+    return Field(default_factory=compute)
+
+
+def listener(service: Service) -> Any:
+    """Declare a field with the address at which a service listens."""
+    return derived(lambda values: bound(values["address"], values["bind"]).endpoint(service))
+
+
+def local_endpoint(service: Service) -> Any:
+    """Declare a field with the address at which the other services of this node call a service."""
+    return derived(lambda values: _local(values["address"], values["bind"]).endpoint(service))
 
 
 class ServiceSettings(BaseSettings):
@@ -120,7 +136,20 @@ class ServiceSettings(BaseSettings):
     model_config = SettingsConfigDict(frozen=True, extra="forbid")
 
     node: str = "node1"
-    """Name of this node, for people and logs."""
+    """Name of this node: in the group, in its certificate, and in logs."""
+    site: str = ""
+    """Data centre of this node. Used when it creates a group; later, change it with `primacy consensus update`."""
+    address: Address = NodeAddress("127.0.0.1")
+    """`HOST` or `HOST:PORT` at which other nodes and operators reach this node. The services use this port and the five
+    after it."""
+    bind: str = ""
+    """Address of the interface on which the services listen. Empty: all interfaces, unless `address` is loopback."""
+    data_dir: Path = Path()
+    """Directory of the stores and of exported transactions. Default: `/var/lib/primacy`, or without a file the working
+    directory."""
+    store_url: str = Field(default="", repr=False)
+    """Database of one service, so set it in the table of `consensus`, `discovery` or `analysis`: `sqlite:///FILE` or
+    `mysql+pymysql://USER:PASSWORD@HOST:PORT/SCHEMA`. Empty: SQLite in `data_dir`."""
     log_level: LogLevel = "INFO"
     """Log level: DEBUG, INFO, WARNING or ERROR."""
     allow_plaintext: bool = False
@@ -164,14 +193,14 @@ class ServiceSettings(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Read only the environment: variables of the service first, then those of all services."""
-        return init_settings, _Environment(settings_cls), _Environment(settings_cls, env_prefix=ALL_SERVICES)
+        """Take only arguments: `read_settings` passes those of the file and the variables, whose places it keeps."""
+        return (init_settings,)
 
     @model_validator(mode="after")
     def _check_tls(self) -> Self:
         parts = (self.tls_cert_file, self.tls_key_file, self.tls_ca_file)
         if any(parts) and not all(parts):
-            raise ValueError("set all of tls_cert_file, tls_key_file and tls_ca_file, or none")
+            raise ValueError("set all of tls.cert_file, tls.key_file and tls.ca_file, or none")
         for path in filter(None, parts):
             if not os.access(path, os.R_OK):
                 raise ValueError(f"cannot read {path}")
@@ -200,6 +229,15 @@ class ServiceSettings(BaseSettings):
         return path
 
     @property
+    def local_address(self) -> NodeAddress:
+        """Where programs on this host reach the services; it needs neither DNS nor the network."""
+        return _local(self.address, self.bind)
+
+    def store_of(self, service: Service) -> str:
+        """Return the URL of the database of the service that has these settings."""
+        return self.store_url or f"sqlite:///{self.data_dir / service.label}.db"
+
+    @property
     def tls_enabled(self) -> bool:
         """Whether listeners and channels use TLS with client certificates."""
         return self.tls_cert_file is not None
@@ -221,51 +259,31 @@ class ServiceSettings(BaseSettings):
             )
         if not self.tls_enabled and not is_loopback(host_port) and not self.allow_plaintext:
             return (
-                f"{host_port} is reachable from other machines: set tls_cert_file, tls_key_file and tls_ca_file, "
+                f"{host_port} is reachable from other machines: set tls.cert_file, tls.key_file and tls.ca_file, "
                 "or set allow_plaintext when this is a staging network"
             )
         return ""
 
 
-_NOT_JSON: Final = {"tuple_type": 'is not a JSON list, such as ["a", "b"]'}
-
 SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
 
 
-def unknown_variables(kind: type[ServiceSettings], environ: Mapping[str, str]) -> list[str]:
-    """Return the variables for the service, or for all, that match no setting, sorted: most likely misspelt."""
-    prefixes: dict[str, type[ServiceSettings]] = {
-        str(kind.model_config.get("env_prefix", "")): kind,
-        ALL_SERVICES: ServiceSettings,
-    }
-    known = {f"{prefix}{name}".upper() for prefix, of in prefixes.items() for name in of.model_fields}
-    return sorted(name for name in environ if name.upper().startswith(tuple(prefixes)) and name.upper() not in known)
-
-
-def load_settings(kind: type[SettingsT], environ: Mapping[str, str]) -> SettingsT:
-    """Read settings from the environment; for an invalid one, print its name and exit with code 78."""
-    unknown = unknown_variables(kind, environ)
-    if unknown:
-        known = [f"{kind.model_config.get('env_prefix', '')}{name}".upper() for name in kind.model_fields]
-        likely = {near for name in unknown for near in difflib.get_close_matches(name.upper(), known, 1)}
-        meant = f"did you mean {', '.join(sorted(likely))}? " if likely else ""
-        sys.stderr.write(f"unknown settings: {', '.join(unknown)}; {meant}see {kind.__module__.replace('.', '/')}.py\n")
-        sys.exit(EXIT_CONFIG)
+def load_settings(
+    kind: type[SettingsT], environ: Mapping[str, str], internal: Mapping[str, Any] | None = None
+) -> SettingsT:
+    """Return `read_settings`; if there are mistakes, print them and exit with code 78."""
     try:
-        return kind()
-    except ValidationError as error:
-        prefix = str(kind.model_config.get("env_prefix", ""))
-        for problem in error.errors(include_url=False, include_input=False, include_context=False):
-            name = prefix + "_".join(str(part) for part in problem["loc"]).upper()
-            sys.stderr.write(f"setting {name}: {_NOT_JSON.get(problem['type'], problem['msg'])}\n")
+        return read_settings(kind, environ, internal)
+    except InvalidSettings as invalid:
+        sys.stderr.write(f"{invalid}\n")
         sys.exit(EXIT_CONFIG)
 
 
-def start_service(kind: type[SettingsT], service: str) -> SettingsT:
+def start_service(kind: type[SettingsT], service: str, internal: Mapping[str, Any] | None = None) -> SettingsT:
     """Prepare this process for a service, and return its settings; exit with code 78 if one is invalid."""
     os.umask(PRIVATE)
     raise_file_limit()
-    settings = load_settings(kind, os.environ)
+    settings = load_settings(kind, os.environ, internal)
     start_logging(service, settings.node, settings.log_level)
     for library in ("alembic", "uvicorn"):  # They log each of their steps.
         logging.getLogger(library).setLevel(logging.WARNING)

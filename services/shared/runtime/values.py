@@ -6,7 +6,9 @@ The settings themselves are in `settings`, which takes longer to import than a w
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
+from collections.abc import Mapping
 from datetime import timedelta
 from pathlib import Path
 from typing import Final
@@ -15,11 +17,21 @@ EXIT_CONFIG: Final = 78
 """Exit code of a process with invalid settings (sysexits.h, EX_CONFIG)."""
 ALL_SERVICES: Final = "PRIMACY_ALL_"
 """Prefix of variables that apply to every service, so that a node names its certificate once."""
+CONFIG_FILE: Final = Path("/etc/primacy/primacy.toml")
+CONFIG_VARIABLE: Final = "PRIMACY_CONFIG"
+"""Names another file than `CONFIG_FILE`; empty = no file."""
 
 _UNITS: Final = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 _SIZE_UNITS: Final = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 _SIZE: Final = re.compile(r"(\d+)(|KiB|MiB|GiB)")
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(us|ms|s|m|h|d)")
+
+
+def config_path(environ: Mapping[str, str]) -> Path | None:
+    """Return the path of the node's file; None = there is none, or it is in a directory that this user cannot enter."""
+    if CONFIG_VARIABLE in environ:
+        return Path(environ[CONFIG_VARIABLE]) if environ[CONFIG_VARIABLE] else None
+    return CONFIG_FILE if os.access(CONFIG_FILE, os.F_OK) else None
 
 
 def parse_duration(value: object) -> timedelta:

@@ -33,9 +33,9 @@ async def start_discovery(tmp_path: Path) -> AsyncIterator[StartDiscovery]:
             password_file.write_text(account.password, encoding="utf-8")
             names = {
                 **FAST,
-                "MYSQL_USER": account.user,
+                "MYSQL_READER_USER": account.user,
                 "MYSQL_PASSWORD_FILE": str(password_file),
-                "RECOVERY_MYSQL_USER": fleet.credentials.management.user,
+                "MYSQL_USER": fleet.credentials.management.user,
                 "SEEDS": json.dumps(list(seeds)),
                 **settings,
             }

@@ -16,7 +16,7 @@ from tests.support.standalone import StandaloneService
         pytest.param({"POLL": "5"}, 78, "PRIMACY_DISCOVERY_POLL", id="duration_without_unit"),
         pytest.param({"POLL": "0s"}, 78, "poll must be longer", id="no_pause"),
         pytest.param({"SEEDS": '["nonsense"]'}, 78, "PRIMACY_DISCOVERY_SEEDS", id="bad_seed"),
-        pytest.param({"SEED": '["a:1"]'}, 78, "unknown settings: PRIMACY_DISCOVERY_SEED;", id="misspelt"),
+        pytest.param({"SEED": '["a:1"]'}, 78, "did you mean PRIMACY_DISCOVERY_SEEDS?", id="misspelt"),
         pytest.param({"LOG_LEVEL": "LOUD"}, 78, "LOUD", id="no_such_level"),
         pytest.param({"MYSQL_PASSWORD_FILE": "/no/such/file"}, 78, "/no/such/file", id="no_password_file"),
         pytest.param({"STORE_URL": "sqlite:////no/such/dir/x.db"}, 74, "/no/such/dir/x.db", id="no_store"),

@@ -165,7 +165,7 @@ async def test_account_with_few_rights_reads_what_it_may(
     await fleet.caught_up()
     (tmp_path / "view").write_text("view", encoding="utf-8")
     discovery = await start_discovery(
-        fleet, seeds=[fleet["r1"].endpoint], MYSQL_USER="viewer", MYSQL_PASSWORD_FILE=str(tmp_path / "view")
+        fleet, seeds=[fleet["r1"].endpoint], MYSQL_READER_USER="viewer", MYSQL_PASSWORD_FILE=str(tmp_path / "view")
     )
     instances = await tree_known(discovery, fleet)
     replica = instances[InstanceKey.parse(fleet["r1"].endpoint)]

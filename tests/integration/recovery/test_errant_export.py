@@ -261,7 +261,7 @@ async def test_command_downloads_exports(lab: Lab, tmp_path: Path, capsys: pytes
     async with Suite(pair.fleet, tmp_path, nodes=1) as suite:
         await suite.settled(pair.fleet)
         node = suite.node(1)
-        pair.directory = Path(node.processes[Service.RECOVERY].spec.environment["PRIMACY_RECOVERY_EXPORT_DIR"])
+        pair.directory = Path(node.processes[Service.RECOVERY].spec.environment["PRIMACY_RECOVERY_DATA_DIR"], "exports")
 
         async def export(*arguments: str) -> int:
             options = ["--directory", str(downloads), "--nodes", str(node.node)]

@@ -33,8 +33,8 @@ class Cluster:
             "PRIMACY_DISCOVERY_DATA_CENTER_QUERY": "SELECT data_center FROM lab.placement",
             "PRIMACY_DISCOVERY_POLL": "1s",
             "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s",
-            "PRIMACY_RECOVERY_REPLICATION_USER": account.user,
-            "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
+            "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+            "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
         }
         self.fleet = fleet
         self.suite = Suite(fleet, directory / "suite", nodes=1, settings=settings)

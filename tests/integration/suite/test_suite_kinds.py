@@ -244,8 +244,8 @@ async def test_lost_replica_is_kept_apart_and_former_primaries_rejoin_or_stay_ap
     password = tmp_path / "replication"
     password.write_text(account.password)
     settings = {
-        "PRIMACY_RECOVERY_REPLICATION_USER": account.user,
-        "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(password),
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(password),
     }
     async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
         await suite.settled(fleet)

@@ -78,8 +78,8 @@ async def supervised(server: LabInstance) -> AsyncIterator[None]:
 async def managed(fleet: Fleet, directory: Path, *others: LabInstance) -> AsyncIterator[Suite]:
     servers, credentials = {server.endpoint: server for server in (*fleet, *others)}, fleet.credentials
     settings = {
-        "PRIMACY_RECOVERY_REPLICATION_USER": credentials.replication.user,
-        "PRIMACY_RECOVERY_REPLICATION_PASSWORD_FILE": str(credentials.replication.password_file(directory)),
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": credentials.replication.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(credentials.replication.password_file(directory)),
     }
 
     def host_at(endpoint: str) -> DatabaseHost:

@@ -31,7 +31,6 @@ CLUSTER: Final = "shop"
 SERVICE_USER: Final = 65534
 SERVICES: Final = {"discovery": 14051, "analysis": 14052, "recovery": 14053, "consensus": 14054, "gateway": 14056}
 
-_RAFT_PORT: Final = 14055
 _METRICS: Final = "127.0.0.1:14063"
 _FEED_LINES: Final = 8
 _ResponseT = TypeVar("_ResponseT", bound=Message)
@@ -178,47 +177,50 @@ class Api:
 
 
 def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) -> dict[str, str]:
-    """Return `node.env` of a site; `etc` has the certificates, and each password in a file named after its user."""
-    members = [
-        {
-            "member_id": number,
-            "name": member,
-            "site": member,
-            "api_endpoint": f"{node_address(member)}:{SERVICES['consensus']}",
-            "raft_endpoint": f"{node_address(member)}:{_RAFT_PORT}",
-            "recovery_endpoint": f"{node_address(member)}:{SERVICES['recovery']}",
-        }
+    """Write the file of a site's node, and return the variables that its services need.
+
+    Args:
+        etc: Has the certificates, and each password in a file named after its user.
+    """
+    members = "".join(
+        f'''
+        [[consensus.members]]
+        member_id = {number}
+        name = "{member}"
+        site = "{member}"
+        address = "{node_address(member)}"
+        '''
         for number, member in enumerate(SITES, start=1)
-    ]
-    settings: dict[str, object] = {
-        "ALL_NODE": site,
-        "ALL_TLS_CERT_FILE": etc / f"{site}.pem",
-        "ALL_TLS_KEY_FILE": etc / f"{site}.key",
-        "ALL_TLS_CA_FILE": etc / "ca.pem",
-        "ALL_ROLES_FILE": etc / "roles.json",
-        "DISCOVERY_CONSENSUS_ENDPOINT": f"127.0.0.1:{SERVICES['consensus']}",
-        "DISCOVERY_SEEDS": seed,
-        "DISCOVERY_DATA_CENTER_QUERY": "SELECT CONCAT('dc', SUBSTRING(@@report_host, 4, 1))",
-        "DISCOVERY_RECOVERY_MYSQL_USER": credentials.management.user,
-        "DISCOVERY_RECOVERY_REPLICATION_USER": credentials.replication.user,
-        "RECOVERY_REPLICATION_USER": credentials.replication.user,
-        "RECOVERY_REPLICATION_PASSWORD_FILE": etc / credentials.replication.user,
-        "RECOVERY_METRICS_LISTEN": _METRICS,
-        "GATEWAY_METRICS_SOURCES": _METRICS,
-        "CONSENSUS_RAFT_LISTEN": f"0.0.0.0:{_RAFT_PORT}",
-        "CONSENSUS_DISCOVERY_ENDPOINT": f"127.0.0.1:{SERVICES['discovery']}",
-        "CONSENSUS_MEMBERS": json.dumps(members),
-        "CONSENSUS_PROFILE": "wan",
-        "CONSENSUS_ALLOW_VOLATILE_STORE": "true",  # The directory may be on tmpfs.
+    )
+    file = etc / f"{site}.toml"
+    file.write_text(
+        f'''
+        node = "{site}"
+        address = "{node_address(site)}"
+        roles_file = "roles.json"
+        tls = {{ cert_file = "{site}.pem", key_file = "{site}.key", ca_file = "ca.pem" }}
+        [mysql]
+        user = "{credentials.management.user}"
+        password_file = "{credentials.management.user}"
+        reader_user = "{credentials.reader.user}"
+        reader_password_file = "{credentials.reader.user}"
+        replication_user = "{credentials.replication.user}"
+        replication_password_file = "{credentials.replication.user}"
+        tls = "required"
+        tls_ca_file = "mysql/ca.pem"
+        [discovery]
+        seeds = {json.dumps(seed.split(","))}
+        data_center_query = "SELECT CONCAT('dc', SUBSTRING(@@report_host, 4, 1))"
+        [consensus]
+        profile = "wan"
+        allow_volatile_store = true  # The directory may be on tmpfs.
+        {members}
+        '''
+    )
+    file.chmod(0o644)
+    return {
+        "PRIMACY_CONFIG": str(file),
+        "PRIMACY_ALL_DATA_DIR": ".",  # Each service runs in a directory of its own.
+        "PRIMACY_RECOVERY_METRICS_LISTEN": _METRICS,
+        "PRIMACY_GATEWAY_METRICS_SOURCES": _METRICS,
     }
-    for service, port in SERVICES.items():
-        settings[f"{service}_LISTEN"] = f"0.0.0.0:{port}"
-    for service in ("discovery", "analysis", "gateway"):
-        peers = (f"{node_address(peer)}:{SERVICES[service]}" for peer in SITES if peer != site)
-        settings[f"{service}_PEERS"] = ",".join(peers)
-    for service, account in (("discovery", credentials.reader), ("recovery", credentials.management)):
-        settings[f"{service}_MYSQL_USER"] = account.user
-        settings[f"{service}_MYSQL_PASSWORD_FILE"] = etc / account.user
-        settings[f"{service}_MYSQL_TLS"] = "required"
-        settings[f"{service}_MYSQL_TLS_CA_FILE"] = etc / "mysql" / "ca.pem"
-    return {f"PRIMACY_{name.upper()}": str(value) for name, value in settings.items()}

@@ -36,9 +36,10 @@ def test_group_is_the_same_on_every_node_and_whatever_the_addresses() -> None:
 
 
 def test_node_without_members_is_a_group_of_its_own() -> None:
-    settings = made(members=[], node="laptop", listen="127.0.0.1:1", raft_listen="127.0.0.1:2")
+    settings = made(members=[], node="laptop", address="10.1.0.1", site="dc1")
     assert settings.member.name == "laptop"
-    assert (settings.member.api_endpoint, settings.member.raft_endpoint) == ("127.0.0.1:1", "127.0.0.1:2")
+    assert (settings.member.api_endpoint, settings.member.raft_endpoint) == ("10.1.0.1:14054", "10.1.0.1:14055")
+    assert (settings.member.recovery_endpoint, settings.member.site) == ("10.1.0.1:14053", "dc1")
     assert settings.configuration().voters == (1,)
 
 
@@ -67,9 +68,7 @@ def test_durations_reach_the_core_in_nanoseconds() -> None:
         pytest.param({"election_min": "300"}, "unit", id="duration-without-unit"),
         pytest.param({"max_uncommitted": "16MB"}, "not a size", id="size-in-no-unit-of-ours"),
         pytest.param({"metrics_listen": "nowhere"}, "host:port", id="metrics-without-port"),
-        pytest.param({"join": True, "member_id": 4}, "for a new group", id="join-with-members"),
-        pytest.param({"join": True, "members": []}, "needs member_id", id="join-without-id"),
-        pytest.param({"member_id": 4}, "only with `join`", id="id-without-join"),
+        pytest.param({"member_id": 4}, "for a new group", id="join-with-members"),
     ],
 )
 def test_bad_settings_are_refused(values: dict[str, Any], says: str) -> None:
@@ -82,7 +81,7 @@ def test_password_in_the_store_url_is_not_shown() -> None:
 
 
 def test_member_that_joins_knows_nobody_and_belongs_to_no_group_yet() -> None:
-    settings = made(members=[], join=True, member_id=4, node="node4", api_endpoint="h4:1", raft_endpoint="h4:2")
+    settings = made(members=[], member_id=4, node="node4", api_endpoint="h4:1", raft_endpoint="h4:2")
     assert (settings.member.member_id, settings.member.name) == (4, "node4")
     assert (settings.member.api_endpoint, settings.member.raft_endpoint) == ("h4:1", "h4:2")
     assert (settings.group_id, settings.configuration()) == ("", NO_MEMBERS)

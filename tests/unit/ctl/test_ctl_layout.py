@@ -6,8 +6,13 @@ import json
 from dataclasses import replace
 from pathlib import Path
 
+from services.consensus.settings import ConsensusSettings
 from services.ctl.nodes import Service
 from services.ctl.up.layout import ProcessSpec, SuiteOptions, suite_processes
+from services.discovery.settings import DiscoverySettings
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.configuration import SettingsT, read_settings, service_of
+from services.shared.runtime.values import CONFIG_VARIABLE
 
 OPTIONS = SuiteOptions(
     data=Path("/data"),
@@ -36,39 +41,24 @@ def test_suite_has_five_services_a_node_on_ports_of_their_own() -> None:
     assert sorted(ports) == [*range(6000, 6006), *range(6010, 6016), *range(6020, 6026)]
 
 
+def settings_of(kind: type[SettingsT], options: SuiteOptions = OPTIONS) -> SettingsT:
+    spec = process(options, "node2", Service[service_of(kind).upper()])
+    return read_settings(kind, {CONFIG_VARIABLE: "", **spec.environment})
+
+
 def test_services_of_a_node_know_one_another() -> None:
-    environment = process(OPTIONS, "node2", Service.RECOVERY).environment
-
-    assert environment == {
-        "PRIMACY_RECOVERY_NODE": "node2",
-        "PRIMACY_RECOVERY_LISTEN": "127.0.0.1:6012",
-        "PRIMACY_RECOVERY_DISCOVERY_ENDPOINT": "127.0.0.1:6010",
-        "PRIMACY_RECOVERY_GATEWAY_ENDPOINT": "127.0.0.1:6015",
-        "PRIMACY_RECOVERY_ANALYSIS_ENDPOINT": "127.0.0.1:6011",
-        "PRIMACY_RECOVERY_CONSENSUS_ENDPOINT": "127.0.0.1:6013",
-        "PRIMACY_RECOVERY_MYSQL_USER": "primacy",
-        "PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE": "/secret",
-        "PRIMACY_RECOVERY_POLICY": "observe",
-        "PRIMACY_RECOVERY_EXPORT_DIR": str(OPTIONS.data / "node2" / "exports"),
-    }
+    recovery = settings_of(RecoverySettings)
+    assert (recovery.node, recovery.listen, recovery.policy.value) == ("node2", "127.0.0.1:6012", "observe")
+    assert (recovery.discovery_endpoint, recovery.gateway_endpoint) == ("127.0.0.1:6010", "127.0.0.1:6015")
+    assert recovery.export_dir == Path("/data/node2/exports")
 
 
-def test_discovery_has_an_account_that_only_reads_where_one_is_given() -> None:
-    options = replace(OPTIONS, reader_user="reader", reader_password_file=Path("/other"))
-    reads = process(options, "node1", Service.DISCOVERY).environment
-    recovers = process(options, "node1", Service.RECOVERY).environment
-    assert reads["PRIMACY_DISCOVERY_MYSQL_USER"] == "reader"
-    assert reads["PRIMACY_DISCOVERY_MYSQL_PASSWORD_FILE"] == "/other"
-    assert reads["PRIMACY_DISCOVERY_RECOVERY_MYSQL_USER"] == recovers["PRIMACY_RECOVERY_MYSQL_USER"] == "primacy"
-    assert recovers["PRIMACY_RECOVERY_MYSQL_PASSWORD_FILE"] == "/secret"
-
-
-def test_analysis_is_told_where_that_of_every_other_node_answers() -> None:
-    environment = process(OPTIONS, "node2", Service.ANALYSIS).environment
-    assert json.loads(environment["PRIMACY_ANALYSIS_PEERS"]) == ["127.0.0.1:6001", "127.0.0.1:6021"]
-    assert environment["PRIMACY_ANALYSIS_CONSENSUS_ENDPOINT"] == "127.0.0.1:6013"
-    lonely = process(replace(OPTIONS, node_count=1), "node1", Service.ANALYSIS).environment
-    assert "PRIMACY_ANALYSIS_PEERS" not in lonely
+def test_discovery_has_an_account_that_only_reads_where_one_is_given(tmp_path: Path) -> None:
+    (tmp_path / "reader").write_text("reads")
+    options = replace(OPTIONS, reader_user="reader", reader_password_file=tmp_path / "reader")
+    probing = settings_of(DiscoverySettings, options).probe_connection()
+    assert (probing.user, probing.password) == ("reader", "reads")
+    assert settings_of(RecoverySettings, options).mysql_user == "primacy"
 
 
 def test_every_member_is_told_of_all_members() -> None:
@@ -80,26 +70,13 @@ def test_every_member_is_told_of_all_members() -> None:
 
     (same,) = members
     assert [member["member_id"] for member in json.loads(same)] == [1, 2, 3]
-    assert json.loads(same)[2] == {
-        "member_id": 3,
-        "name": "node3",
-        "raft_endpoint": "127.0.0.1:6024",
-        "api_endpoint": "127.0.0.1:6023",
-        "recovery_endpoint": "127.0.0.1:6022",
-        "site": "local",
-    }
+    member = settings_of(ConsensusSettings).group[2]
+    endpoints = (member.raft_endpoint, member.api_endpoint, member.recovery_endpoint)
+    assert endpoints == ("127.0.0.1:6024", "127.0.0.1:6023", "127.0.0.1:6022")
 
 
-def test_each_store_is_a_file_of_its_own() -> None:
-    stores = [
-        value
-        for spec in suite_processes(OPTIONS)
-        for name, value in spec.environment.items()
-        if name.endswith("STORE_URL")
-    ]
-
-    assert len(stores) == len(set(stores)) == 9
-    assert all(store.startswith("sqlite:////data/node") for store in stores)
+def test_each_store_is_a_file_in_the_directory_of_its_node() -> None:
+    assert settings_of(DiscoverySettings).store_of(Service.DISCOVERY) == "sqlite:////data/node2/discovery.db"
 
 
 def test_what_was_not_asked_for_is_left_to_the_services() -> None:
@@ -112,7 +89,7 @@ def test_what_was_not_asked_for_is_left_to_the_services() -> None:
 def test_seeds_go_to_discovery_alone() -> None:
     for spec in suite_processes(OPTIONS):
         seeds = [value for name, value in spec.environment.items() if name.endswith("SEEDS")]
-        assert seeds == (['["db1:3306", "db2:3306"]'] if spec.service is Service.DISCOVERY else [])
+        assert seeds == (["db1:3306,db2:3306"] if spec.service is Service.DISCOVERY else [])
 
 
 def test_settings_of_the_environment_that_nodes_cannot_share_are_set_apart() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 import grpc
@@ -54,12 +55,17 @@ class Suite:
         return [node.told for node in self.nodes]
 
 
+async def unchanged(peers: dict[str, grpc.aio.Channel]) -> dict[str, grpc.aio.Channel]:
+    return peers
+
+
 @pytest_asyncio.fixture
 async def suite() -> AsyncIterator[Suite]:
     suite, servers = Suite(), []
     channels: list[dict[str, grpc.aio.Channel]] = [{} for _ in suite.nodes]
     for node, peers in zip(suite.nodes, channels, strict=True):
-        server = GrpcServer(ServiceSettings(), "discovery.primacy", {}, (), interceptors=[PeersInterceptor(peers)])
+        forwarding = PeersInterceptor(partial(unchanged, peers))
+        server = GrpcServer(ServiceSettings(), "discovery.primacy", {}, (), interceptors=[forwarding])
         discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(node, server.grpc)
         servers.append((server, f"127.0.0.1:{server.listen('127.0.0.1:0')}"))
         await server.start()

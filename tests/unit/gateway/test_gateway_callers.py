@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import socket
 import ssl
 from pathlib import Path
@@ -39,14 +38,13 @@ async def test_new_connections_see_renewed_certificates_and_authorities(tmp_path
             await fetch(port, "/leader", tls=before)
 
 
-async def test_only_a_trusted_proxy_says_who_makes_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_a_trusted_proxy_says_who_makes_a_request() -> None:
     person = {"x-forwarded-user": "ann", "x-forwarded-for": "10.0.0.7"}
     discovery = Discovery()  # type: ignore[abstract]
     async with gateway(discovery) as (port, _):
         refused = await fetch(port, f"{DISCOVERY}/ClearNames", {}, person)
         assert refused.json["details"][0]["debug"]["metadata"]["caller"] == "proxy:?"
-    monkeypatch.setenv("PRIMACY_GATEWAY_TRUSTED_PROXIES", json.dumps([f"unix:{service_user()}"]))
-    async with gateway(discovery) as (port, _):
+    async with gateway(discovery, trusted_proxies=(f"unix:{service_user()}",)) as (port, _):
         refused = await fetch(port, f"{DISCOVERY}/ClearNames", {}, person)
         assert refused.json["details"][0]["debug"]["metadata"]["caller"] == "user:ann"
         assert (await fetch(port, f"{DISCOVERY}/ClearNames", {})).status == 401

@@ -61,7 +61,10 @@ class Discovery(discovery_pb2_grpc.DiscoveryServiceServicer):
 
 @asynccontextmanager
 async def gateway(
-    discovery: Discovery, records: list[audit_pb2.AuditRecord] | None = None, **tls: Path
+    discovery: Discovery,
+    records: list[audit_pb2.AuditRecord] | None = None,
+    trusted_proxies: Any = (),
+    **tls: Path,
 ) -> AsyncIterator[tuple[int, int]]:
     """Run a gateway before a discovery service, and yield the ports of both."""
 
@@ -72,7 +75,8 @@ async def gateway(
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(discovery, server.grpc)
     behind = server.listen("127.0.0.1:0")
     await server.start()
-    settings = GatewaySettings(listen="127.0.0.1:0", discovery_endpoint=f"127.0.0.1:{behind}", **tls)  # type: ignore[arg-type]
+    own = {"listen": "127.0.0.1:0", "discovery_endpoint": f"127.0.0.1:{behind}", "trusted_proxies": trusted_proxies}
+    settings = GatewaySettings.model_validate({**own, **tls})
     async with serving(settings) as port:
         yield port, behind
     await server.stop()

@@ -27,7 +27,12 @@ def test_all_secrets_of_recovery_are_rotated(tmp_path: Path) -> None:
     file.write_text("json://old\n")
     file.chmod(0o600)
     names = [name for name in RecoverySettings.model_fields if name.endswith(("password_file", "token_file"))]
-    given = {"replication_user": "repl", "clone_user": "clone", **dict.fromkeys((*names, "notify_file"), file)}
+    names.remove("mysql_reader_password_file")  # Only discovery uses it.
+    given = {
+        "mysql_replication_user": "repl",
+        "mysql_clone_user": "clone",
+        **dict.fromkeys((*names, "notify_file"), file),
+    }
     inputs = Inputs.read(RecoverySettings.model_validate(given))
     file.write_text("json://new\n")
     credentials = inputs.reach.credentials

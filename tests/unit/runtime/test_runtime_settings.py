@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import nullcontext
 from datetime import timedelta
 from pathlib import Path
@@ -12,7 +11,8 @@ import pytest
 from pydantic import ValidationError
 from pydantic_settings import SettingsConfigDict
 
-from services.shared.runtime.settings import Duration, HostPort, ServiceSettings, load_settings, unknown_variables
+from services.shared.runtime.configuration import InvalidSettings, read_settings
+from services.shared.runtime.settings import Duration, HostPort, ServiceSettings, load_settings
 from services.shared.runtime.values import (
     EXIT_CONFIG,
     is_loopback,
@@ -21,6 +21,8 @@ from services.shared.runtime.values import (
     parse_size,
     read_secret,
 )
+
+NO_FILE = {"PRIMACY_CONFIG": ""}
 
 
 class ExampleSettings(ServiceSettings):
@@ -94,52 +96,25 @@ def test_only_loopback_counts_as_loopback(listener: str, expected: bool) -> None
     assert is_loopback(listener) is expected
 
 
-def test_misspelt_variable_is_named() -> None:
-    environ = {"PRIMACY_EXAMPLE_POLL": "1s", "PRIMACY_EXAMPLE_POL": "1s", "PRIMACY_OTHER_X": "1", "PATH": "/bin"}
-    assert unknown_variables(ExampleSettings, environ) == ["PRIMACY_EXAMPLE_POL"]
-
-
-def test_variable_for_all_services_is_overridden_by_that_of_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PRIMACY_ALL_NODE", "db-a")
-    monkeypatch.setenv("PRIMACY_ALL_LOG_LEVEL", "ERROR")
-    monkeypatch.setenv("PRIMACY_EXAMPLE_LOG_LEVEL", "DEBUG")
-    settings = load_settings(ExampleSettings, os.environ)
-    assert (settings.node, settings.log_level) == ("db-a", "DEBUG")
-    assert unknown_variables(ExampleSettings, {"PRIMACY_ALL_POLL": "1s"}) == ["PRIMACY_ALL_POLL"], "not all have it"
-
-
-def test_misspelt_variable_stops_the_start(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mistakes_stop_the_start(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as stopped:
-        load_settings(ExampleSettings, {"PRIMACY_EXAMPLE_POL": "1s"})
+        load_settings(ExampleSettings, {**NO_FILE, "PRIMACY_EXAMPLE_POL": "1s", "PRIMACY_EXAMPLE_POLL": "5"})
     assert stopped.value.code == EXIT_CONFIG
-    assert "PRIMACY_EXAMPLE_POL; did you mean PRIMACY_EXAMPLE_POLL?" in capsys.readouterr().err
-
-
-def test_wrong_value_stops_the_start_and_is_named(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("PRIMACY_EXAMPLE_POLL", "5")
-    with pytest.raises(SystemExit) as stopped:
-        load_settings(ExampleSettings, {"PRIMACY_EXAMPLE_POLL": "5"})
-    assert stopped.value.code == EXIT_CONFIG
-    assert "PRIMACY_EXAMPLE_POLL" in capsys.readouterr().err
+    assert capsys.readouterr().err.splitlines() == [
+        "PRIMACY_EXAMPLE_POL: unknown setting; did you mean PRIMACY_EXAMPLE_POLL?",
+        "PRIMACY_EXAMPLE_POLL: '5' is not a duration with a unit, such as 500ms or 3s",
+    ]
 
 
 @pytest.mark.parametrize("text", ["db1:3306,db2:3306", "db1:3306, db2:3306", '["db1:3306", "db2:3306"]'])
-def test_endpoints_are_listed_with_commas_or_as_json(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PRIMACY_EXAMPLE_SEEDS", text)
-    assert ExampleSettings().seeds == ("db1:3306", "db2:3306")
+def test_endpoints_are_listed_with_commas_or_as_json(text: str) -> None:
+    assert read_settings(ExampleSettings, {**NO_FILE, "PRIMACY_EXAMPLE_SEEDS": text}).seeds == ("db1:3306", "db2:3306")
 
 
 @pytest.mark.parametrize(("name", "text"), [("SEEDS", "db1"), ("IGNORE", "^tool,^test"), ("IGNORE", '["^tool"')])
-def test_malformed_list_stops_the_start_and_is_named(
-    name: str, text: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv(f"PRIMACY_EXAMPLE_{name}", text)
-    with pytest.raises(SystemExit) as stopped:
-        load_settings(ExampleSettings, {})
-    assert stopped.value.code == EXIT_CONFIG
-    assert f"setting PRIMACY_EXAMPLE_{name}" in capsys.readouterr().err
+def test_malformed_list_is_named(name: str, text: str) -> None:
+    with pytest.raises(InvalidSettings, match=f"PRIMACY_EXAMPLE_{name}: is not a list"):
+        read_settings(ExampleSettings, {**NO_FILE, f"PRIMACY_EXAMPLE_{name}": text})
 
 
 def test_settings_do_not_change_after_the_start() -> None:

@@ -1,0 +1,70 @@
+"""`primacy config`: the settings of this node."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from services.ctl.configuration import mistakes, values
+from services.ctl.failure import CtlError, Exit
+from services.ctl.output import OutputFormat
+from services.ctl.session import OutputOption, show
+from services.ctl.text import columns, good, line, strong
+from services.shared.runtime.configuration import Mistake
+from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path
+
+app = typer.Typer(
+    help="Check and show the settings of this node, or import those of orchestrator.", no_args_is_help=True
+)
+
+FileArgument = Annotated[
+    Path | None, typer.Argument(help=f"The file. [default: that in {CONFIG_VARIABLE}, or else {CONFIG_FILE}]")
+]
+
+
+def _environment(file: Path | None) -> Mapping[str, str]:
+    return os.environ if file is None else {**os.environ, CONFIG_VARIABLE: str(file)}
+
+
+@app.command()
+def check(file: FileArgument = None, output: OutputOption = OutputFormat.TEXT) -> None:
+    """Check the file and the variables as the services would, and name each mistake with its place.
+
+    It contacts no service and no server. Exit code 1 if there are mistakes.
+    """
+    environ = _environment(file)
+    path = config_path(environ)
+    if path is None and CONFIG_VARIABLE not in environ:
+        raise CtlError(f"{CONFIG_FILE} is missing or not accessible: name a file, or run this as root", Exit.NOT_FOUND)
+    _refuse(mistakes(environ), output)
+    show(output, [line(good("no mistakes"), f" in {path or 'the variables'}")], {"mistakes": []})
+
+
+@app.command("show")
+def show_values(
+    file: FileArgument = None,
+    defaults: Annotated[bool, typer.Option("--defaults", help="Also list the settings that are not set.")] = False,
+    output: OutputOption = OutputFormat.TEXT,
+) -> None:
+    """Show the value of each setting and where it comes from, without secrets.
+
+    These are the values with which the services would start now, in the environment of this command.
+    """
+    environ = _environment(file)
+    _refuse(mistakes(environ), output)
+    listed = [value for value in values(environ) if defaults or value.origin != "default"]
+    rows = [(value.origin, line(strong(value.key), " = ", json.dumps(value.value))) for value in listed]
+    lines = columns(rows) or [line("no setting is set; --defaults lists all")]
+    show(output, lines, {"settings": [asdict(value) for value in listed]})
+
+
+def _refuse(found: Sequence[Mistake], output: OutputFormat) -> None:
+    if found:
+        show(output, [line(str(mistake)) for mistake in found], {"mistakes": [asdict(mistake) for mistake in found]})
+        raise typer.Exit(int(Exit.REFUSED))

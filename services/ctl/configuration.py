@@ -1,0 +1,129 @@
+"""The settings of a whole node: their mistakes, their values and where each comes from."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import Enum
+from pathlib import Path
+from typing import Any, Final
+
+from pydantic.fields import FieldInfo
+
+from services.analysis.settings import AnalysisSettings
+from services.consensus.settings import ConsensusSettings
+from services.ctl.settings import CtlSettings
+from services.discovery.settings import DiscoverySettings
+from services.gateway.settings import GatewaySettings
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.configuration import (
+    Given,
+    InvalidSettings,
+    Mistake,
+    Sources,
+    read_settings,
+    service_of,
+    setting_keys,
+)
+from services.shared.runtime.nodes import NodeAddress
+from services.shared.runtime.settings import ServiceSettings, bound
+
+KINDS: Final[tuple[type[ServiceSettings], ...]] = (
+    DiscoverySettings,
+    AnalysisSettings,
+    RecoverySettings,
+    ConsensusSettings,
+    GatewaySettings,
+    CtlSettings,
+)
+SETTINGS: Final[Mapping[str, FieldInfo]] = {
+    key: kind.model_fields[name] for kind in KINDS for name, key in setting_keys(kind).items()
+}
+"""All settings, by key."""
+HIDDEN: Final = "(hidden)"
+_WRITTEN_FILES: Final = ("acknowledged_file",)
+
+
+def mistakes(environ: Mapping[str, str]) -> list[Mistake]:
+    """Return what would stop a service from starting, each mistake once."""
+    found: dict[tuple[str, str], Mistake] = {}
+    for kind in KINDS:
+        try:
+            for mistake in _mistakes_of(kind, environ):
+                found.setdefault((mistake.place, mistake.key or mistake.problem), mistake)
+        except InvalidSettings as unreadable:
+            return list(unreadable.mistakes)
+    return sorted(found.values(), key=lambda mistake: (len(mistake.place), mistake.place))
+
+
+def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Iterator[Mistake]:
+    given = Sources(kind, environ).given
+    for name, file in given.items():
+        if name.endswith("_file") and name not in _WRITTEN_FILES and not os.access(str(file.value), os.R_OK):
+            yield Mistake(file.place, file.key, f"cannot read {file.value}")
+    try:
+        settings = read_settings(kind, environ, others=SETTINGS)
+    except InvalidSettings as invalid:
+        known = {f"cannot read {file.value}" for file in given.values()}
+        yield from (mistake for mistake in invalid.mistakes if mistake.problem not in known)
+        return
+    if kind is not CtlSettings and (problem := settings.listener_problem(str(bound(settings.address, settings.bind)))):
+        cause = given.get("tls_cert_file") or given.get("bind") or given["address"]
+        yield Mistake(cause.place, cause.key, problem)
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    """The value of a setting, as TOML has it; `origin` is `FILE:LINE`, the name of a variable, or `default`."""
+
+    key: str
+    value: Any
+    origin: str
+
+
+def values(environ: Mapping[str, str]) -> list[Value]:
+    """Return all settings, without secrets; one that differs between services is listed as `SERVICE.KEY` for each.
+
+    Raises:
+        InvalidSettings: The file cannot be parsed.
+    """
+    by_key: dict[str, dict[str, Given | None]] = {key: {} for key in SETTINGS}
+    for kind in KINDS:
+        given = Sources(kind, environ).given
+        for name, key in setting_keys(kind).items():
+            by_key[key][service_of(kind)] = given.get(name)
+    listed = []
+    for key, by_service in by_key.items():
+        origins = list(by_service.values())
+        usual = max(origins, key=origins.count)
+        listed.append(_value(key, SETTINGS[key], usual))
+        listed += [
+            _value(f"{service}.{key}", SETTINGS[key], own) for service, own in by_service.items() if own != usual
+        ]
+    return listed
+
+
+def _value(key: str, field: FieldInfo, given: Given | None) -> Value:
+    if given is None:
+        return Value(key, default_of(field), "default")
+    return Value(key, _plain(given.value) if field.repr else HIDDEN, given.place)
+
+
+def default_of(field: FieldInfo) -> Any:
+    """Return the default of a setting as TOML has it; None = it has no value."""
+    return None if field.default_factory is not None or not field.repr else _plain(field.default)
+
+
+def _plain(value: Any) -> Any:
+    match value:
+        case Enum():
+            return value.value
+        case timedelta():
+            return f"{value.total_seconds():g}s"
+        case Path() | NodeAddress():
+            return str(value)
+        case tuple():
+            return list(value)
+    return value

@@ -1,0 +1,123 @@
+"""The file of a node: what the services read from it, and what `primacy config` reports."""
+
+from __future__ import annotations
+
+import json
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from services.consensus.settings import ConsensusSettings
+from services.ctl.__main__ import run
+from services.discovery.settings import DiscoverySettings
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.configuration import read_settings
+from services.shared.runtime.nodes import Service
+
+
+def written(directory: Path, text: str) -> dict[str, str]:
+    """Write the file; return the environment that names it."""
+    (directory / "primacy.toml").write_text(textwrap.dedent(text).lstrip())
+    return {"PRIMACY_CONFIG": str(directory / "primacy.toml")}
+
+
+def test_address_gives_listeners_and_endpoints(tmp_path: Path) -> None:
+    environ = written(tmp_path, 'address = "10.1.0.1:15000"')
+    recovery, consensus = read_settings(RecoverySettings, environ), read_settings(ConsensusSettings, environ)
+    assert (recovery.listen, recovery.consensus_endpoint) == ("0.0.0.0:15002", "127.0.0.1:15003")
+    assert (consensus.raft_listen, consensus.member.raft_endpoint) == ("0.0.0.0:15004", "10.1.0.1:15004")
+    assert consensus.store_of(Service.CONSENSUS) == "sqlite:////var/lib/primacy/consensus.db"
+    bound = read_settings(RecoverySettings, {**environ, "PRIMACY_ALL_BIND": "10.1.0.1"})
+    assert (bound.listen, bound.consensus_endpoint) == ("10.1.0.1:15002", "10.1.0.1:15003")
+
+
+def test_variables_override_the_file_and_one_service_overrides_all(tmp_path: Path) -> None:
+    environ = written(tmp_path, 'discovery.log_level = "WARNING"\nlog_level = "ERROR"')
+    assert read_settings(RecoverySettings, environ).log_level == "ERROR"
+    assert read_settings(DiscoverySettings, environ).log_level == "WARNING"
+    environ["PRIMACY_ALL_LOG_LEVEL"] = "INFO"
+    assert read_settings(DiscoverySettings, environ).log_level == "INFO"
+    environ["PRIMACY_DISCOVERY_LOG_LEVEL"] = "DEBUG"
+    assert read_settings(DiscoverySettings, environ).log_level == "DEBUG"
+
+
+def test_mysql_is_configured_once_with_paths_relative_to_the_file(tmp_path: Path) -> None:
+    environ = written(tmp_path, '[mysql]\ntls = "required"\ntls_ca_file = "ca.pem"') | {"PRIMACY_ALL_MYSQL_USER": "ha"}
+    for settings in (read_settings(DiscoverySettings, environ), read_settings(RecoverySettings, environ)):
+        assert (settings.mysql_user, settings.mysql_tls) == ("ha", "required")
+        assert settings.mysql_tls_ca_file == tmp_path / "ca.pem"
+    assert read_settings(ConsensusSettings, environ)
+
+
+def test_mistake_in_the_table_of_one_service_does_not_stop_another(tmp_path: Path) -> None:
+    assert read_settings(ConsensusSettings, written(tmp_path, "[recovery]\npolcy = 1"))
+
+
+def checked(directory: Path, text: str, capsys: pytest.CaptureFixture[str]) -> list[str]:
+    file = written(directory, text)["PRIMACY_CONFIG"]
+    code = run(["config", "check", file, "--output", "json"])
+    mistakes = json.loads(capsys.readouterr().out)["mistakes"]
+    assert code == (1 if mistakes else 0)
+    return [": ".join(filter(None, mistake.values())).replace(f"{directory}/", "") for mistake in mistakes]
+
+
+def test_check_names_each_mistake_once_with_its_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    text = """
+        adress = "10.1.0.1"
+        seeds = ["db1:3306"]
+        [mysql]
+        password = "hunter2"
+        password_file = "missing"
+        [discovery]
+        poll = 5
+        allow_instances = "10.0.0.0/8"
+        [[consensus.members]]
+        member_id = 1
+        name = "node1"
+        address = "10.1.0.1"
+        [[consensus.members]]
+        member_id = 0
+        name = "node2"
+        address = "10.2.0.1"
+        """
+    assert checked(tmp_path, text, capsys) == [
+        "primacy.toml:1: adress: unknown setting; did you mean address?",
+        "primacy.toml:2: seeds: unknown setting; did you mean discovery.seeds?",
+        "primacy.toml:4: mysql.password: unknown setting; did you mean mysql.password_file?",
+        "primacy.toml:5: mysql.password_file: cannot read missing",
+        "primacy.toml:7: discovery.poll: 5 is not a duration with a unit, such as 500ms or 3s",
+        'primacy.toml:8: discovery.allow_instances: is not a list, such as ["a", "b"]',
+        "primacy.toml:14: consensus.members.1.member_id: Input should be greater than or equal to 1",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "start"),
+    [
+        pytest.param('node = "a"\nsite = dc1', "primacy.toml:2: not valid TOML", id="syntax"),
+        pytest.param('node = "a"\naddress = "10.1.0.1"', "primacy.toml:2: address: 0.0.0.0:14051 is", id="no TLS"),
+        pytest.param('node = "a"\naddress = "a b"', "primacy.toml:2: address: 'a b' is not", id="address"),
+        pytest.param('[tls]\nca_file = "primacy.toml"', "primacy.toml:2: set all of", id="rule about several"),
+    ],
+)
+def test_check_finds(text: str, start: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (mistake,) = checked(tmp_path, text, capsys)
+    assert mistake.startswith(start)
+
+
+def test_show_has_the_origin_of_each_value_and_no_secret(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = 'node = "db-a"\n[consensus]\nstore_url = "mysql://primacy:hunter2@db/own"'
+    file = written(tmp_path, text)["PRIMACY_CONFIG"]
+    monkeypatch.setenv("PRIMACY_DISCOVERY_POLL", "2s")
+    monkeypatch.setenv("PRIMACY_CTL_TOKEN", "hunter2")
+    assert run(["config", "show", file, "--defaults", "--output", "json"]) == 0
+    printed = capsys.readouterr().out
+    shown = {setting["key"]: (setting["value"], setting["origin"]) for setting in json.loads(printed)["settings"]}
+    assert shown["node"] == ("db-a", f"{file}:1")
+    assert shown["discovery.poll"] == ("2s", "PRIMACY_DISCOVERY_POLL")
+    assert shown["consensus.store_url"] == ("(hidden)", f"{file}:3")
+    assert shown["mysql.user"] == ("primacy", "default")
+    assert "hunter2" not in printed
