@@ -230,6 +230,17 @@ def deserted_primaries(
                 yield entry, member
 
 
+def read_only_in_outages(
+    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
+) -> Iterator[tuple[InstanceKey, datetime | None]]:
+    """Yield the read-only members of clusters whose primary has failed, each with the primary's last response."""
+    for entry in primaries.values():
+        failed = snapshot.instances.get(entry.endpoint)
+        if failed is not None and failed.reading.has_failed:
+            members = snapshot.members(entry.cluster_id)
+            yield from ((member.key, failed.reading.last_seen_time) for member in members if member.read_only)
+
+
 def absent_formers(
     snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
 ) -> list[tuple[PublishedPrimary, Instance]]:

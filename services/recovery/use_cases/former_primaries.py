@@ -27,6 +27,7 @@ from services.recovery.core.directory import (
     deserted_primaries,
     is_present,
     locked_out_primaries,
+    read_only_in_outages,
     returned_primaries,
     without_writer,
 )
@@ -41,11 +42,12 @@ from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.left_behind import absence_of, ways_back
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import Plan
-from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery
+from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.situation import instance_of
 from services.recovery.node.node import RecoveryNode
 from services.recovery.use_cases.new_recoveries import attachment, fence_of_former, reopening
 from services.recovery.use_cases.recoveries import Recoveries
@@ -76,6 +78,8 @@ class FormerPrimaries:
         self._planned: dict[InstanceKey, datetime] = {}
         self._attached: dict[InstanceKey, datetime | None] = {}
         """When a server was last seen replicating from the primary; an operator may have attached it by SQL."""
+        self._read_only_in: dict[InstanceKey, datetime | None] = {}
+        """The last outage of its primary in which a server was read-only, by the time at which the primary was lost."""
 
     def reconcile(self) -> None:
         node_state, topology = self._state, self._policies.topology()
@@ -89,6 +93,7 @@ class FormerPrimaries:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
         for primary, writers in without_writer(topology, node_state.primaries):
             self._reconcile_cluster(primary, writers)
+        self._read_only_in.update(read_only_in_outages(topology, node_state.primaries))
         for primary, writer in deserted_primaries(topology, node_state.primaries):
             if self._is_check_due(primary) and not (node_state.registry.recoveries_off or self._held_back(primary)):
                 self._recoveries.start(primary.cluster_id, partial(self._adopt, primary, writer))
@@ -120,10 +125,18 @@ class FormerPrimaries:
         return True
 
     async def _adopt(self, primary: PublishedPrimary, writer: Instance) -> None:
-        """Run the failover that adopts a server, if an operator has made it writable and it lacks nothing known."""
+        """Run the failover that adopts a server, if an operator has made it writable.
+
+        If that happened during this outage, it counts as the choice of a successor, and only policy limits the loss.
+        Any other writer may have been detached long ago, so it must lack nothing known.
+        """
         recovery = self._failover(primary, f"the primary has failed, and an operator has promoted {writer.key}")
+        lost_time = instance_of(self._state.snapshot, primary.endpoint).reading.last_seen_time
+        if is_chosen := lost_time is not None and self._read_only_in.get(writer.key) == lost_time:
+            recovery = replace(recovery, terms=Terms(target=writer.key))
         adoption = self._plan_if_due(recovery)
-        if adoption and not adoption.loss.gtid_set and not await self._node.executor.is_as_started(writer):
+        is_acceptable = adoption and (is_chosen or not adoption.loss.gtid_set)
+        if is_acceptable and not await self._node.executor.is_as_started(writer):
             await self._recoveries.run(recovery)
 
     def _failover(self, primary: PublishedPrimary, description: str) -> Recovery:
@@ -137,7 +150,8 @@ class FormerPrimaries:
         again_at = tried_again_at(tuple(self._state.records.values()), recovery.failed, recovery.kind)
         if again_at is not None and utc_now() <= again_at:
             return None
-        planned = plan(replace(self._node.situation(recovery.failed, automatic=True), kind=recovery.kind))
+        situation = self._node.situation(recovery.failed, automatic=True)
+        planned = plan(replace(situation, kind=recovery.kind, target=recovery.target))
         return planned if planned.chosen else None
 
     async def _fence_without_primary(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:

@@ -17,6 +17,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
 from tests.integration.suite.test_suite_one_writer import cluster_of, ended, endpoint
+from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import replicate
@@ -172,3 +173,36 @@ async def test_remedy_publishes_the_replica_of_a_pair_that_was_promoted_by_hand(
         await node.recovery.StartFailover(request, timeout=20)
         failover = await ended(suite, recovery_pb2.RECOVERY_KIND_FORCED_TAKEOVER, p)
         assert r1.endpoint in await node.primaries(), failover
+
+
+@pytest.mark.mysql
+async def test_lagging_former_primary_that_is_promoted_by_hand_during_the_outage_is_adopted(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r1")
+    p, r1 = fleet
+    async with Suite(fleet, tmp_path, nodes=1, settings=FAST_POLL) as suite:
+        await suite.settled(fleet)
+        node, nodes = suite.node(1), {"PRIMACY_NODES": str(suite.node(1).node)}
+
+        async def run(line: str) -> None:
+            result = await primacy(*line.split(), environment=nodes)
+            assert result.code == 0, result.err
+
+        await run(f"switchover {p.endpoint} --to {r1.endpoint}")
+        assert (await probe(node, p)).replicating
+        await run("policy set fleet --block-period 1s --reason test")
+        await run("setting set recoveries off --reason test")
+        await p.execute("STOP REPLICA")
+        await r1.execute("INSERT INTO app.writes (id) VALUES (1)")
+        await probe(node, r1)
+        r1.kill()
+        await finding_of(node, r1, analysis_pb2.FINDING_KIND_DEAD_PRIMARY)
+        await p.execute("RESET REPLICA ALL", "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (2)")
+        await finding_of(node, p, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
+
+        await run("setting set recoveries on --reason test")
+
+        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, r1)
+        assert p.endpoint in await node.primaries(), failover
+        assert failover.loss.gtid_set

@@ -80,6 +80,10 @@ class Disk:
         finally:
             os.close(descriptor)
         run("umount", self.path)
+        # A container that was started meanwhile keeps the dead file system alive, and `mount` would reuse it.
+        copy = self._image.with_suffix(".copy")
+        run("cp", "--sparse=always", self._image, copy)
+        copy.replace(self._image)
         self._mount()
 
     def close(self) -> None:

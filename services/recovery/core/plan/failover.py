@@ -107,7 +107,8 @@ def plan_adoption(situation: Situation) -> Plan | None:
         ),
     )
     # A former primary may just have started writable, without the transactions of its successor.
-    is_stale = writer.key in (situation.former_primaries or ()) and bool(plan.loss.gtid_set)
+    is_former = writer.key in (situation.former_primaries or ())
+    is_stale = is_former and situation.target is None and bool(plan.loss.gtid_set)
     return None if plan.chosen is None or is_stale else plan
 
 
