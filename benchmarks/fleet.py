@@ -159,7 +159,7 @@ async def scene(instances: int) -> AsyncIterator[Scene]:
                 ports = ports_in_a_row(len(_MEASURED))
                 metrics = {service: f"127.0.0.1:{ports + number}" for number, service in enumerate(_MEASURED)}
                 settings = {f"PRIMACY_{service.upper()}_METRICS_LISTEN": where for service, where in metrics.items()}
-                settings["PRIMACY_DISCOVERY_DATA_CENTER_PATTERN"] = CENTER_PATTERN
+                settings["PRIMACY_DISCOVERY_HOST_PATTERN"] = CENTER_PATTERN
                 async with Suite(
                     real, Path(directory), nodes=1, seeds=seeds, settings=settings, default_timers=True
                 ) as suite:

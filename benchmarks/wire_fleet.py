@@ -20,7 +20,7 @@ from services.discovery.core.statements import SELECT_DUMP_UUIDS
 PORT: Final = 13306
 CENTERS: Final = 4
 """Data centres. Each cluster has servers in all of them, as far as it has so many."""
-CENTER_PATTERN: Final = r"^127\.(1\d)\."
+CENTER_PATTERN: Final = r"^127\.(?P<data_center>1\d)\."
 """Takes the data centre out of the address of a server."""
 _SIZES: Final = (3, 3, 5, 5, 8, 12, 20, 40)
 _MARK: Final = "9999999999"

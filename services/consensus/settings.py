@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from datetime import timedelta
 from pathlib import Path
-from typing import Final, Literal, Self
+from typing import ClassVar, Final, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 from pydantic_settings import SettingsConfigDict
@@ -20,16 +20,19 @@ from services.consensus.core.raft.model import (
     configuration_of,
 )
 from services.consensus.core.state.group import FIRST_GROUP_VERSION, MAX_GROUP_VERSION
+from services.shared.runtime.configuration import Internal
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.settings import (
     Duration,
     HostPort,
+    OptionalHostPort,
     ServiceSettings,
     Size,
     bound,
     derived,
     listener,
     local_endpoint,
+    metrics_listener,
 )
 
 _GROUPS: Final = uuid.UUID("6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11")
@@ -86,10 +89,6 @@ class ConsensusSettings(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="PRIMACY_CONSENSUS_", frozen=True, extra="forbid")
 
-    listen: HostPort = listener(Service.CONSENSUS)
-    """Address of the API."""
-    raft_listen: HostPort = derived(lambda values: bound(values["address"], values["bind"]).raft_endpoint)
-    """Address for the other members."""
     acknowledged_file: Path | None = None
     """File that records what this member has acknowledged, so that an old copy of its database is recognised. Best
     in a directory that is not backed up and restored together with the database; unset = next to the database, or
@@ -108,74 +107,83 @@ class ConsensusSettings(ServiceSettings):
     """Certificate names, or patterns such as `*.primacy.example.org`, of members that this one may not know yet:
     members of the group that it joins, or members that are added while it is down. Known members need not be
     listed."""
-    raft_endpoint: str = derived(lambda values: values["address"].raft_endpoint)
+    profile: Literal["lan", "wan"] = "lan"
+    """`lan`: heartbeat 60 ms, election after 300 to 600 ms. `wan`, for round trips of more than 30 ms between nodes:
+    heartbeat 200 ms, election after 1.2 to 2.4 s. Use the same on all nodes."""
+
+    # Not settings: derived from the address of the node, or constants for which tests pass other values.
+    metrics_listen: Internal[OptionalHostPort] = metrics_listener(Service.CONSENSUS)
+    listen: Internal[HostPort] = listener(Service.CONSENSUS)
+    """Address of the API."""
+    raft_listen: Internal[HostPort] = derived(lambda values: bound(values["address"], values["bind"]).raft_endpoint)
+    """Address for the other members."""
+    raft_endpoint: Internal[str] = derived(lambda values: values["address"].raft_endpoint)
     """Address of this member for the other members, unless `members` has it."""
-    api_endpoint: str = derived(lambda values: values["address"].endpoint(Service.CONSENSUS))
+    api_endpoint: Internal[str] = derived(lambda values: values["address"].endpoint(Service.CONSENSUS))
     """Address of its API, likewise."""
-    discovery_endpoint: str = local_endpoint(Service.DISCOVERY)
+    discovery_endpoint: Internal[str] = local_endpoint(Service.DISCOVERY)
     """Discovery service of this node. It confirms that a server or cluster exists before a downtime, policy or other
     item is stored for it. Empty: every name is accepted."""
-    profile: Literal["lan", "wan"] = "lan"
-    """`wan`: default timers for members in distant data centres: heartbeat 200 ms, election 1.2 s to 2.4 s."""
-    heartbeat: Duration = timedelta(milliseconds=60)
-    """Interval of the leader's heartbeats; at most a quarter of `election_min`. Use the same value on all members, as
-    for the next three."""
-    election_min: Duration = timedelta(milliseconds=300)
+    heartbeat: Internal[Duration] = timedelta(milliseconds=60)
+    """Interval of the leader's heartbeats; at most a quarter of `election_min`."""
+    election_min: Internal[Duration] = timedelta(milliseconds=300)
     """Shortest time without a leader before a member campaigns; at least ten round trips between members."""
-    election_max: Duration = timedelta(milliseconds=600)
+    election_max: Internal[Duration] = timedelta(milliseconds=600)
     """Longest time without a leader before a member campaigns; 1.5 to 3 times `election_min`."""
-    clock_drift: float = Field(default=0.01, ge=0.001, lt=0.5)
-    """Largest difference between the clock rates of members, as a fraction."""
-    lease_margin: Duration = timedelta(milliseconds=10)
-    """Safety margin by which the leader lease is shortened; at least `tick`."""
-    tick: Duration = timedelta(milliseconds=10)
-    """Interval at which timers are checked."""
-    max_inflight: int = Field(default=64, ge=1)
-    """Maximum number of unacknowledged messages with entries per peer."""
-    max_batch: int = Field(default=1024, ge=1)
-    """Maximum size of the entries in one message."""
-    max_uncommitted: Size = 16 << 20
-    """Maximum size of uncommitted commands before the leader refuses more."""
-    store_slow: Duration = timedelta(milliseconds=250)
-    """A longer write to the store causes a warning."""
-    store_stall: Duration = timedelta(seconds=2)
+    store_stall: Internal[Duration] = timedelta(seconds=2)
     """After a longer write the member steps down and reports that it is unhealthy."""
-    store_fatal: Duration = timedelta(seconds=60)
-    """The process exits (code 75) when the database was unreachable for this long."""
-    store_ballast: Size = 16 << 20
+    store_ballast: Internal[Size] = 16 << 20
     """Disk space reserved next to a SQLite store, so that it can be cleaned up when the disk is full."""
-    store_room: Size = 64 << 20
+    store_room: Internal[Size] = 64 << 20
     """Free space that is needed before a SQLite store is used again after the disk was full."""
-    snapshot_entries: int = Field(default=10_000, ge=1)
+    snapshot_entries: Internal[int] = Field(default=10_000, ge=1)
     """Number of entries since the last compaction after which the log is compacted again."""
-    trailing_entries: int = Field(default=5_000, ge=0)
+    trailing_entries: Internal[int] = Field(default=5_000, ge=0)
     """Number of entries kept for members that lag slightly."""
-    max_log: Size = 256 << 20
+    max_log: Internal[Size] = 256 << 20
     """Maximum size of the log that is kept for lagging members with contact in the last ten minutes."""
-    snapshot_bandwidth: Size = 32 << 20
-    """Maximum bandwidth for snapshots, bytes per second."""
-    session_ttl: Duration = timedelta(seconds=3)
+    session_ttl: Internal[Duration] = timedelta(seconds=3)
     """The leader ends a lease whose session had no contact for this long."""
-    readiness_grace: Duration = timedelta(seconds=3)
+    readiness_grace: Internal[Duration] = timedelta(seconds=3)
     """The member counts as not ready to lead when this node's recovery service was silent for this long. A member
     whose configuration has no `recovery_endpoint` is always ready."""
-    transfer_drain: Duration = timedelta(seconds=5)
+    transfer_drain: Internal[Duration] = timedelta(seconds=5)
     """Longest wait of a leadership transfer for running recovery steps."""
-    preference_stable: Duration = timedelta(seconds=30)
+    preference_stable: Internal[Duration] = timedelta(seconds=30)
     """How long a member with a higher preference must be ready and caught up before it takes over leadership."""
-    commit_timeout: Duration = timedelta(seconds=5)
-    """Longest wait for the commit of a command; after that its outcome is unknown."""
-    auto_promote: bool = True
-    """As leader, promote added learners to voters as soon as they have caught up, if that was requested."""
-    version_stable: Duration = timedelta(minutes=10)
+    version_stable: Internal[Duration] = timedelta(minutes=10)
     """How long all voters must support a newer group version before the leader activates it automatically; until
     then, a release can be rolled back."""
-    max_group_version: int = Field(default=MAX_GROUP_VERSION, ge=FIRST_GROUP_VERSION)
+    max_group_version: Internal[int] = Field(default=MAX_GROUP_VERSION, ge=FIRST_GROUP_VERSION)
     """Newest group version that this member claims to support. Only for tests of upgrades: it does not change the
     behaviour."""
-    trace_file: Path | None = None
+    trace_file: Internal[Path | None] = None
     """Append the inputs and outputs of the core to this file, for the offline check of the invariants. Only for
     tests: the file keeps growing."""
+
+    # Constants.
+    clock_drift: ClassVar[float] = 0.01
+    """Largest difference between the clock rates of members, as a fraction."""
+    lease_margin: ClassVar[timedelta] = timedelta(milliseconds=10)
+    """Safety margin by which the leader lease is shortened; at least `tick`."""
+    tick: ClassVar[timedelta] = timedelta(milliseconds=10)
+    """Interval at which timers are checked."""
+    max_inflight: ClassVar[int] = 64
+    """Maximum number of unacknowledged messages with entries per peer."""
+    max_batch: ClassVar[int] = 1024
+    """Maximum size of the entries in one message."""
+    max_uncommitted: ClassVar[int] = 16 << 20
+    """Maximum size of uncommitted commands before the leader refuses more."""
+    store_slow: ClassVar[timedelta] = timedelta(milliseconds=250)
+    """A longer write to the store causes a warning."""
+    store_fatal: ClassVar[timedelta] = timedelta(seconds=60)
+    """The process exits (code 75) when the database was unreachable for this long."""
+    snapshot_bandwidth: ClassVar[int] = 32 << 20
+    """Maximum bandwidth for snapshots, bytes per second."""
+    commit_timeout: ClassVar[timedelta] = timedelta(seconds=5)
+    """Longest wait for the commit of a command; after that its outcome is unknown."""
+    auto_promote: ClassVar[bool] = True
+    """As leader, promote added learners to voters as soon as they have caught up, if that was requested."""
 
     @model_validator(mode="before")
     @classmethod
@@ -207,8 +215,6 @@ class ConsensusSettings(ServiceSettings):
     def _durations_agree(self) -> Self:
         if self.election_max * 2 < self.election_min * 3:
             raise ValueError("election_max must be at least one and a half times election_min")
-        if self.lease_margin < self.tick:
-            raise ValueError("lease_margin must be at least one tick")
         self.core()
         return self
 

@@ -14,7 +14,7 @@ from typing import Final
 from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.app import DiscoveryApp, HistoryQueries
-from services.discovery.core.classification import NAMES, PLACES, Classifiers
+from services.discovery.core.classification import LABELS, LAG, Classifiers
 from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import Remembered
 from services.discovery.core.naming import Naming
@@ -52,13 +52,8 @@ DIRECTORY_WAIT_S: Final = 2.0
 
 def classifiers(settings: DiscoverySettings) -> Classifiers:
     """Return the queries and patterns that classify instances."""
-    queries = {name: getattr(settings, f"{name}_query").rstrip("; \n") for name in NAMES}
-    patterns = {name: getattr(settings, f"{name}_pattern") for name in PLACES}
-    return Classifiers(
-        {name: query for name, query in queries.items() if query},
-        {name: re.compile(pattern) for name, pattern in patterns.items() if pattern},
-        tuple((re.compile(pattern), alias) for pattern, alias in settings.cluster_alias_patterns.items()),
-    )
+    queries = {LABELS: settings.labels_query, LAG: settings.lag_query}
+    return Classifiers({name: query for name, query in queries.items() if query}, re.compile(settings.host_pattern))
 
 
 def filters(settings: DiscoverySettings) -> IgnoreFilters:
@@ -68,7 +63,6 @@ def filters(settings: DiscoverySettings) -> IgnoreFilters:
         is_genuine=None if settings.allow_instances or settings.verifies_servers else OwnHost().runs,
         instances=tuple(map(re.compile, settings.ignore_instances)),
         replicas=tuple(map(re.compile, settings.ignore_replicas)),
-        sources=tuple(map(re.compile, settings.ignore_sources)),
         accounts=tuple(map(re.compile, settings.ignore_accounts)),
     )
 
@@ -93,7 +87,7 @@ async def serve(
         remembered,
         classifiers(settings),
         filters(settings),
-        Naming(settings.name_method, settings.name_expiry, tuple(map(re.compile, settings.name_reject))),
+        Naming(settings.name_method, settings.name_expiry),
         await learn(remembered, channels),
     )
     resolver = SystemResolver(settings.name_timeout)

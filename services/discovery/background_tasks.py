@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Iterable
 from datetime import timedelta
 from typing import Final
 
-from services.discovery.core.classification import Classifiers, classified
+from services.discovery.core.classification import LAG, Classifiers
 from services.discovery.core.model import ProbeDepth, ProbeResult
 from services.discovery.core.naming import LookupResult
 from services.discovery.core.schedule import is_published
@@ -184,9 +184,9 @@ class Classifier:
             self._asked_ns[key] = all_asked_ns
         known = self._topology.classification(key)
         delta = self._topology.classify(
-            key, classified(known, answers.rows), tuple(answers.gaps), self._clock.utc_now()
+            key, self._classifiers.classified(key, known, answers.rows), tuple(answers.gaps), self._clock.utc_now()
         )
-        self._publisher.publish(delta, urgent=set(answers.rows) != {"lag"})
+        self._publisher.publish(delta, urgent=set(answers.rows) != {LAG})
 
     def forget(self, key: InstanceKey) -> None:
         """Remove an instance and close its connection."""

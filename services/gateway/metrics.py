@@ -20,7 +20,7 @@ _TEXT: Final = "text/plain; version=0.0.4; charset=utf-8"
 async def metrics_of(sources: Sequence[str]) -> Response:
     """Return the metrics of all services that respond, and which of them do."""
     if not sources:
-        return Response(404, b"the setting METRICS_SOURCES names no service\n")
+        return Response(404, b"metrics are off: set metrics = true in the file of the node\n")
     texts = await asyncio.gather(*map(_read, sources))
     name = "primacy_gateway_metrics_up"
     lines = [f"# HELP {name} Whether a service of this node returned its metrics.", f"# TYPE {name} gauge"]

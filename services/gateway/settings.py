@@ -2,38 +2,55 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
 from pydantic_settings import SettingsConfigDict
 
+from services.shared.runtime.configuration import Internal
 from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import HostPort, ServiceSettings, listener, local_endpoint
+from services.shared.runtime.settings import (
+    HostPort,
+    ServiceSettings,
+    derived,
+    listener,
+    local_endpoint,
+    metrics_endpoint,
+)
+
+
+def _metrics_sources(values: Mapping[str, Any]) -> tuple[str, ...]:
+    others = (service for service in Service if service is not Service.GATEWAY and values["metrics"])
+    return tuple(metrics_endpoint(values["address"], service) for service in others)
 
 
 class GatewaySettings(ServiceSettings):
-    """Settings of the gateway, from the environment variables `PRIMACY_GATEWAY_<NAME>`."""
+    """Settings of the gateway."""
 
     model_config = SettingsConfigDict(env_prefix="PRIMACY_GATEWAY_")
 
-    listen: HostPort = listener(Service.GATEWAY)
-    """Address on which HTTP, or with TLS files HTTPS, is served; port 0 selects a free port."""
-    discovery_endpoint: HostPort = local_endpoint(Service.DISCOVERY)
-    """Address of the discovery service of this node."""
-    analysis_endpoint: HostPort = local_endpoint(Service.ANALYSIS)
-    """Address of the analysis service of this node."""
-    recovery_endpoint: HostPort = local_endpoint(Service.RECOVERY)
-    """Address of the recovery service of this node."""
-    consensus_endpoint: HostPort = local_endpoint(Service.CONSENSUS)
-    """Address of the consensus service of this node."""
-    peers: tuple[HostPort, ...] | None = None
-    """Addresses at which browsers reach the gateways of the other nodes. An open page of the web console continues
-    there when this node does not respond."""
-    metrics_sources: tuple[HostPort, ...] = ()
-    """Addresses at which the services of this node serve their metrics (`METRICS_LISTEN`). `/metrics` of the gateway
-    returns all of them."""
     hosts: tuple[str, ...] = ()
-    """JSON list of host names with a dot that requests without TLS may address, such as `["db1.example.com"]`.
+    """Host names with a dot that requests without TLS may address, such as `["db1.example.com"]`.
     Addresses and names without a dot are always accepted. Another name may belong to a page that attacks this host."""
     trusted_proxies: tuple[str, ...] = ()
-    """JSON list of the identities of proxies that authenticate people: `["cert:proxy"]`, or `["unix:www-data"]` on
-    loopback. Their header `proxy_user_header` says who makes a request."""
-    proxy_user_header: str = "X-Forwarded-User"
+    """Identities of proxies that authenticate people: `["cert:proxy"]`, or `["unix:www-data"]` on
+    loopback. Their header `X-Forwarded-User` says who makes a request."""
+    # Not settings: derived from the address of the node, or constants for which tests pass other values.
+    listen: Internal[HostPort] = listener(Service.GATEWAY)
+    """Address on which HTTP, or with TLS files HTTPS, is served; port 0 selects a free port."""
+    discovery_endpoint: Internal[HostPort] = local_endpoint(Service.DISCOVERY)
+    """Address of the discovery service of this node."""
+    analysis_endpoint: Internal[HostPort] = local_endpoint(Service.ANALYSIS)
+    """Address of the analysis service of this node."""
+    recovery_endpoint: Internal[HostPort] = local_endpoint(Service.RECOVERY)
+    """Address of the recovery service of this node."""
+    consensus_endpoint: Internal[HostPort] = local_endpoint(Service.CONSENSUS)
+    """Address of the consensus service of this node."""
+    peers: Internal[tuple[HostPort, ...] | None] = None
+    """The gateways of the other nodes; None = according to the membership of the group."""
+    metrics_sources: Internal[tuple[HostPort, ...]] = derived(_metrics_sources)
+    """Addresses at which the other services of this node serve their metrics; `/metrics` returns all of them."""
+
+    # Constants.
+    proxy_user_header: ClassVar[str] = "X-Forwarded-User"
     """Header with the name of the person, as `user:ann` in the roles file. Only trusted proxies may send it."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sys
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -28,7 +29,7 @@ from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch
 from services.recovery.clients.server_keys import ServerKeys
-from services.recovery.core.hooks import NO_HOOKS, Hooks
+from services.recovery.core.hooks import Hooks
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.execute.executor import MysqlExecutor
@@ -39,7 +40,6 @@ from services.recovery.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.health import HealthMonitor
 from services.recovery.integrations.health_metrics import add_health_gauges
 from services.recovery.integrations.hooks.caller import HookCaller
-from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.recovery.integrations.notifications.audit import AuditedMessages
 from services.recovery.integrations.notifications.messages import (
     Notification,
@@ -47,7 +47,6 @@ from services.recovery.integrations.notifications.messages import (
     current_events,
     example,
     of_lost_quorum,
-    parse_targets,
 )
 from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.publish.etcd import EtcdAccount
@@ -66,7 +65,7 @@ from services.recovery.integrations.publish.stores import (
     wanted_of,
 )
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.node.audit import AuditFile, StopNotes, log_stop
+from services.recovery.node.audit import StopNotes, log_stop
 from services.recovery.node.node import RecoveryNode
 from services.recovery.node.policy import Policies
 from services.recovery.node.state import NodeState
@@ -89,6 +88,7 @@ from services.recovery.server import (
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
+from services.shared.runtime.configuration import read_settings
 from services.shared.runtime.forwarding import ForwardInterceptor
 from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
@@ -96,7 +96,7 @@ from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import Telemetry
-from services.shared.runtime.values import EXIT_CONFIG, read_secret
+from services.shared.runtime.values import EXIT_CONFIG, config_path, read_secret
 
 log = logging.getLogger(__name__)
 
@@ -120,6 +120,12 @@ def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -
         return (lambda: default) if file is None else Reloading(lambda: read(read_secret(file)), file)
     except ValueError as error:
         raise UnusableFile(f"{file}: {error}") from None
+
+
+def reloading(settings: RecoverySettings, environ: Mapping[str, str]) -> Callable[[], RecoverySettings]:
+    """Return a function for the settings according to the node's file now; a file with any mistake changes nothing."""
+    file = config_path(environ)
+    return (lambda: settings) if file is None else Reloading(lambda: read_settings(RecoverySettings, environ), file)
 
 
 def executor_settings(settings: RecoverySettings) -> ExecutorSettings:
@@ -209,14 +215,15 @@ class Inputs:
     targets: Callable[[], tuple[Target, ...]]
 
     @classmethod
-    def read(cls, settings: RecoverySettings) -> Inputs:
+    def read(cls, settings: RecoverySettings, environ: Mapping[str, str]) -> Inputs:
         """Read the files; raises the same errors as `read_setting_file`."""
+        current = reloading(settings, environ)
         return cls(
             executor_settings(settings),
             store_access(settings),
             ProxysqlAccount(settings.proxysql_user, read_setting_file(settings.proxysql_password_file, "admin", str)),
-            read_setting_file(settings.hooks_file, NO_HOOKS, read_hooks),
-            read_setting_file(settings.notify_file, (), lambda text: parse_targets(text.splitlines())),
+            lambda: current().hooks,
+            lambda: current().notify,
         )
 
 
@@ -274,8 +281,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         connection = replace(inputs.reach.connection, pins=keys)
         reach = replace(inputs.reach, connection=connection, servers=lambda: node_state.snapshot)
         executor = MysqlExecutor(reach)
-        write_down = AuditFile(settings.audit_file) if settings.audit_file is not None else log_stop
-        stops = StopNotes(write_down, consensus.note_stop)
+        stops = StopNotes(log_stop, consensus.note_stop)
         stores = stores_of(settings, inputs.access, node_state)
         proxies = proxysql_of(
             settings, inputs.proxysql, node_state, lambda: holder.live and node_state.leadership.local
@@ -377,7 +383,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
                 lost.run(),
                 apart(durability.run),
                 *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
-                *((apart(partial(notifier.watch, events, lost_quorum)),) if settings.notify_file else ()),
+                apart(partial(notifier.watch, events, lost_quorum)),
                 report_health(server, feeds, changed),
                 feeds.run(),
             )
@@ -420,7 +426,7 @@ async def report_health(server: GrpcServer, feeds: Feeds, changed: asyncio.Event
 def main(internal: Mapping[str, object] | None = None) -> int:
     settings = start_service(RecoverySettings, "recovery", internal)
     try:
-        inputs = Inputs.read(settings)
+        inputs = Inputs.read(settings, os.environ)
     except UnusableFile as error:
         sys.stderr.write(f"{error}\n")
         return EXIT_CONFIG

@@ -16,7 +16,9 @@ from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
+from services.shared.runtime.configuration import SettingsT, read_settings, service_of
 from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE
 from tests.contract.tools import ROOT
 
 SETTINGS: dict[str, type[ServiceSettings]] = {
@@ -53,7 +55,12 @@ def environment(service: dict[str, Any]) -> dict[str, str]:
 
 
 def test_there_are_three_nodes_of_five_services() -> None:
-    assert set(SUITE["services"]) == {"cli", "haproxy", *(f"{node}-{name}" for node in NODES for name in SETTINGS)}
+    assert set(SUITE["services"]) == {
+        "cli",
+        "haproxy",
+        *NODES,
+        *(f"{node}-{name}" for node in NODES for name in SETTINGS),
+    }
 
 
 @pytest.mark.parametrize(("node", "name"), EVERY_SERVICE)
@@ -63,44 +70,28 @@ def test_a_service_runs_its_module_and_says_how_healthy_it_is(node: str, name: s
     assert str(PORTS[name]) in json.dumps(service["healthcheck"]["test"])
 
 
-@pytest.mark.parametrize(("node", "name"), EVERY_SERVICE)
-def test_a_service_is_given_settings_it_knows(node: str, name: str) -> None:
-    prefix = f"PRIMACY_{name.upper()}_"
-    variables = environment(SUITE["services"][f"{node}-{name}"])
-    assert variables[f"{prefix}NODE"] == node
-    known = {f"{prefix}{field.upper()}" for field in SETTINGS[name].model_fields}
-    assert set(variables) <= known
+def settings_of(kind: type[SettingsT], node: str) -> SettingsT:
+    """Return what a service reads in its container, with the defaults of the variables of Compose."""
+    service = SUITE["services"][f"{node}-{service_of(kind)}"]
+    (config,) = service["configs"]
+    assert config["target"] == str(CONFIG_FILE)
+    variables = {name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", value) for name, value in environment(service).items()}
+    return read_settings(kind, {**variables, CONFIG_VARIABLE: str(ROOT / SUITE["configs"][config["source"]]["file"])})
 
 
 @pytest.mark.parametrize(("node", "name"), EVERY_SERVICE)
-def test_services_of_a_node_are_wired_to_one_another(node: str, name: str) -> None:
-    endpoints = {
-        variable: value
-        for variable, value in environment(SUITE["services"][f"{node}-{name}"]).items()
-        if variable.endswith("_ENDPOINT")
-    }
-    for variable, value in endpoints.items():
-        other = variable.removeprefix(f"PRIMACY_{name.upper()}_").removesuffix("_ENDPOINT").lower()
-        assert value == f"{node}-{other}:{PORTS[other]}"
-    assert len(endpoints) == {"discovery": 1, "analysis": 2, "recovery": 4, "consensus": 1, "gateway": 4}[name]
-
-
-@pytest.mark.parametrize("node", NODES)
-@pytest.mark.parametrize("name", ["analysis", "discovery"])
-def test_nodes_know_one_another(node: str, name: str) -> None:
-    peers = environment(SUITE["services"][f"{node}-{name}"])[f"PRIMACY_{name.upper()}_PEERS"].split(",")
-    assert peers == [f"{other}-{name}:{PORTS[name]}" for other in NODES if other != node]
+def test_a_service_has_valid_settings_and_the_network_of_its_node(node: str, name: str) -> None:
+    settings = settings_of(SETTINGS[name], node)
+    assert (settings.node, settings.address.host) == (node, node)
+    assert SUITE["services"][f"{node}-{name}"]["network_mode"] == f"service:{node}"
 
 
 @pytest.mark.parametrize("node", NODES)
 @pytest.mark.parametrize("name", STATEFUL)
 def test_what_a_service_stores_outlives_its_container(node: str, name: str) -> None:
-    service = SUITE["services"][f"{node}-{name}"]
     volume = f"{node}-{name}"
     assert volume in SUITE["volumes"]
-    (mounted,) = (mount.split(":")[1] for mount in service["volumes"] if mount.split(":")[0] == volume)
-    store = environment(service)[f"PRIMACY_{name.upper()}_STORE_URL"]
-    assert store.startswith(f"sqlite:///{mounted}/")
+    assert f"{volume}:{settings_of(SETTINGS[name], node).data_dir}" in SUITE["services"][volume]["volumes"]
 
 
 def test_no_two_services_share_a_volume_or_a_published_port() -> None:
@@ -112,17 +103,9 @@ def test_no_two_services_share_a_volume_or_a_published_port() -> None:
     assert len(volumes) == len(set(volumes))
 
 
-def test_all_nodes_list_the_same_members_and_each_is_among_them() -> None:
-    lists = {node: environment(SUITE["services"][f"{node}-consensus"])["PRIMACY_CONSENSUS_MEMBERS"] for node in NODES}
-    assert len(set(lists.values())) == 1
-    members = json.loads(lists["node1"])
-    assert [member["name"] for member in members] == list(NODES)
-    for member in members:
-        assert member["api_endpoint"] == f"{member['name']}-consensus:14054"
-        assert member["raft_endpoint"] == f"{member['name']}-consensus:14055"
-        assert member["recovery_endpoint"] == f"{member['name']}-recovery:14053"
-    settings = ConsensusSettings(node="node2", members=members)
-    assert settings.member.member_id == 2
+@pytest.mark.parametrize("node", NODES)
+def test_each_node_is_among_the_members(node: str) -> None:
+    assert settings_of(ConsensusSettings, node).member.raft_endpoint == f"{node}:14055"
 
 
 def test_the_base_image_is_a_variable() -> None:
@@ -148,7 +131,7 @@ def test_the_staging_topology_only_adds_to_services_there_are() -> None:
 
 
 def test_haproxy_has_the_configuration_that_the_command_prints() -> None:
-    gateways = Gateways(tuple(f"{node}-gateway:14056 resolvers containers" for node in NODES), 14059)
+    gateways = Gateways(tuple(f"{node}:14056 resolvers containers" for node in NODES), 14059)
     printed = configuration(
         gateways, [RoutedCluster("staging", ())], "0.0.0.0:3306", "10s", Path("/tmp/primacy.routes")
     )

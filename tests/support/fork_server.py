@@ -18,7 +18,9 @@ import socket
 import sys
 from typing import Any, Final
 
+from services.ctl.configuration import KINDS
 from services.ctl.nodes import Service
+from services.shared.runtime.configuration import internal_names, service_of
 
 _MODULES: Final = (*(f"services.{service.label}.__main__" for service in Service), "services.ctl.app")
 _LATE: Final = ("alembic.command", "encodings.idna", "sqlalchemy.dialects.sqlite")
@@ -97,6 +99,18 @@ def _change_user(libc: ctypes.CDLL, user: int) -> None:
     libc.prctl(_PR_CAP_AMBIENT, *map(ctypes.c_ulong, (_PR_CAP_AMBIENT_RAISE, _CAP_DAC_READ_SEARCH, 0, 0)))
 
 
+def _take_internal(module: str) -> dict[str, object]:
+    """Remove the variables that name `Internal` fields of a service, which would refuse them; return their values."""
+    variables = {
+        name: f"PRIMACY_{service_of(kind)}_{name}".upper()
+        for kind in KINDS
+        if module == f"services.{service_of(kind)}"
+        for name in internal_names(kind)
+    }
+    texts = {name: os.environ.pop(variable) for name, variable in variables.items() if variable in os.environ}
+    return {name: json.loads(text) if text.startswith("[") else text for name, text in texts.items()}
+
+
 def _become(request: dict[str, Any], files: list[int]) -> None:
     """Run the module of a request as `python -m` does; its exit code is that of this process."""
     libc = ctypes.CDLL(None)
@@ -115,6 +129,8 @@ def _become(request: dict[str, Any], files: list[int]) -> None:
     os.environ.clear()
     os.environ.update(request["environment"])
     sys.argv = [module, *request["arguments"]]
+    if internal := _take_internal(module):
+        sys.exit(importlib.import_module(f"{module}.__main__").main(internal))
     sys.modules.pop(f"{module}.__main__", None)  # It is executed again; its imports are kept.
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 

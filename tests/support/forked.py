@@ -46,7 +46,8 @@ class ForkedProcess:
 
         Args:
             module: One of the product.
-            environment: All of its environment.
+            environment: All of its environment. Unlike a user, a test may also name an `Internal` field of a service's
+                settings here, such as a timer or an endpoint; its value is passed to `main`.
             directory: Where it runs.
             arguments: Of its command line.
             streams: Files for standard input, output and error; by default both outputs are appended to `output.log`.

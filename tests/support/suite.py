@@ -38,7 +38,7 @@ from services.ctl.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
 from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
 from services.shared.registry.items import FLEET
 from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.values import ALL_SERVICES
+from services.shared.runtime.values import ALL_SERVICES, CONFIG_VARIABLE
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.forked import ForkedProcess
@@ -417,7 +417,7 @@ class Suite:
         environment = {
             name: value
             for name, value in self._settings.items()
-            if name.startswith((prefix, ALL_SERVICES)) or not name.startswith(_PREFIX)
+            if name.startswith((prefix, ALL_SERVICES, CONFIG_VARIABLE)) or not name.startswith(_PREFIX)
         }
         if spec.service is Service.CONSENSUS:
             uplink = self._uplinks.get(number)

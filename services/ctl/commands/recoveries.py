@@ -336,7 +336,7 @@ notify = typer.Typer(help="Test the messages that report recoveries to people.",
 async def send_test(session: CommandSession) -> Exit:
     """Send a test message from each node to each of its targets.
 
-    Targets are in the file that PRIMACY_RECOVERY_NOTIFY_FILE names. Exit code 5 if a target did not accept the message.
+    Targets are in the setting recovery.notify. Exit code 5 if a target did not accept the message.
     """
     call = NOTIFICATIONS.call(lambda stub: stub.SendTest, notification_pb2.SendTestRequest())
     answers = await session.suite.every(call, await known_nodes(session.suite))
@@ -355,7 +355,7 @@ async def send_test(session: CommandSession) -> Exit:
 
 def _sent_lines(results: Sequence[Mapping[str, str]]) -> list[Line]:
     if not results:
-        return [line(warn("no targets"), ": set PRIMACY_RECOVERY_NOTIFY_FILE to a file that lists them")]
+        return [line(warn("no targets"), ": list them in the setting recovery.notify")]
     return [_sent_line(result) for result in results]
 
 

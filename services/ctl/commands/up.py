@@ -87,7 +87,7 @@ def up(
     A node consists of all five services, with SQLite stores; nothing else needs to be installed. Prints the address
     of the web console, and a line for each recovery. Restarts services that crash, writes their logs to the data
     directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
-    (PRIMACY_DISCOVERY_POLL=1s); a port for metrics applies to the first node, like --base-port.
+    (PRIMACY_DISCOVERY_POLL=1s), or in a file that PRIMACY_CONFIG names.
     """
     os.environ.setdefault(CONFIG_VARIABLE, "")  # The file of an installed node does not describe these nodes.
     options = SuiteOptions(

@@ -22,9 +22,7 @@ from services.ctl.nodes import DEFAULT_BASE_PORT, RAFT_OFFSET, NodeAddress, Serv
 
 HOST: Final = "127.0.0.1"
 PORT_STEP: Final = 10
-_METRICS: Final = "METRICS_LISTEN"
-_OWN_FILES: Final = ("ACKNOWLEDGED_FILE", "TRACE_FILE", "AUDIT_FILE")
-"""Settings that name a file written by the service."""
+_ACKNOWLEDGED_FILE: Final = "PRIMACY_CONSENSUS_ACKNOWLEDGED_FILE"
 START_ORDER: Final = (Service.CONSENSUS, Service.DISCOVERY, Service.ANALYSIS, Service.RECOVERY, Service.GATEWAY)
 """In an order in which each service can connect to those before it; other orders work, too, but start more slowly."""
 
@@ -122,30 +120,22 @@ def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Servi
     settings = {"NODE": name, "ADDRESS": str(node), "DATA_DIR": str(options.data / name)}
     settings |= {key: str(value) for key, value in _own_settings(options, service, members).items() if value}
     prefix = f"PRIMACY_{service.name}_"
-    settings |= _per_node_settings(options, prefix, name, node)
+    if (
+        service is Service.CONSENSUS
+        and options.node_count > 1
+        and (file := options.environment.get(_ACKNOWLEDGED_FILE))
+    ):
+        settings["ACKNOWLEDGED_FILE"] = str(Path(file).with_stem(f"{Path(file).stem}-{name}"))
     raft = (node.base_port + RAFT_OFFSET,) if service is Service.CONSENSUS else ()
-    metrics = (int(settings[_METRICS].rpartition(":")[2]),) if _METRICS in settings else ()
     return ProcessSpec(
         node=name,
         service=service,
         program=("-m", f"services.{service.label}"),
         listen=node.endpoint(service),
-        ports=(node.base_port + service.value, *raft, *metrics),
+        ports=(node.base_port + service.value, *raft),
         environment={prefix + key: value for key, value in settings.items()},
         log_file=options.data / name / f"{service.label}.log",
     )
-
-
-def _per_node_settings(options: SuiteOptions, prefix: str, name: str, node: NodeAddress) -> dict[str, str]:
-    """Return settings that must differ between nodes, with a port and files for this node."""
-    apart = {}
-    host, _, port = options.environment.get(prefix + _METRICS, "").rpartition(":")
-    if port.isdigit() and int(port):
-        apart[_METRICS] = f"{host}:{int(port) + node.base_port - options.base_port}"
-    for key in _OWN_FILES if options.node_count > 1 else ():
-        if file := options.environment.get(prefix + key):
-            apart[key] = str(Path(file).with_stem(f"{Path(file).stem}-{name}"))
-    return apart
 
 
 def _own_settings(options: SuiteOptions, service: Service, members: str) -> dict[str, object]:

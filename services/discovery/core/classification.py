@@ -22,8 +22,11 @@ from services.shared.topology.value import altered
 Rows = Sequence[Mapping[str, Any]]
 
 _RULES: Final = {rule.name.lower(): rule for rule in PromotionRule}
-PLACES: Final = ("data_center", "region", "environment")
-"""Fields that a pattern can also derive from the host name."""
+LABELS: Final = "labels"
+LAG: Final = "lag"
+"""Names of the two queries."""
+PATTERN_LABELS: Final = ("data_center", "region", "environment", "cluster_alias")
+"""Fields that the pattern can also derive from the host name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,62 +55,55 @@ class Classification:
 
 _LONGEST_NAME: Final = 255
 _PRIORITY: Final = re.compile("[0-9]{1,9}")
-NAMES: Final = tuple(field.name for field in fields(Classification))
+_LABEL_COLUMNS: Final = frozenset(field.name for field in fields(Classification)) - {LAG}
 
 
 @dataclass(frozen=True, slots=True)
 class Classifiers:
-    """The queries and patterns that classify instances.
+    """The queries and the pattern that classify instances.
 
     Attributes:
-        queries: Queries by field of `Classification`; each returns one column.
-        patterns: Regular expressions for host names, by field; the value is the first group, or else the whole match.
-        cluster_aliases: Regular expressions for the `host:port` of a primary, with the alias of its cluster; the first
-            match applies.
+        queries: `LABELS` returns columns that are named like the fields of `Classification`, `LAG` one column.
+        host_pattern: For host names; its groups are named like those fields.
     """
 
     queries: Mapping[str, str] = field(default_factory=dict)
-    patterns: Mapping[str, re.Pattern[str]] = field(default_factory=dict)
-    cluster_aliases: tuple[tuple[re.Pattern[str], str], ...] = ()
+    host_pattern: re.Pattern[str] = re.compile("")
 
     def by_patterns(self, key: InstanceKey) -> Classification:
-        """Return the classification of an instance by patterns."""
-        values: dict[str, Any] = {name: _group(pattern, key.host) for name, pattern in self.patterns.items()}
-        alias = next((alias for pattern, alias in self.cluster_aliases if pattern.search(str(key))), None)
-        return Classification(**values, cluster_alias=alias)
+        """Return the classification of an instance by its host name."""
+        match = self.host_pattern.search(key.host)
+        groups: dict[str, Any] = {} if match is None else match.groupdict()
+        return Classification(**groups)
 
     def static_queries(self) -> dict[str, str]:
         """Return the queries for values that rarely change."""
-        return {name: sql for name, sql in self.queries.items() if name != "lag"}
+        return {name: sql for name, sql in self.queries.items() if name != LAG}
 
     def dynamic_queries(self) -> dict[str, str]:
         """Return the queries for values that change continuously."""
-        return {name: sql for name, sql in self.queries.items() if name == "lag"}
+        return {name: sql for name, sql in self.queries.items() if name == LAG}
+
+    def classified(self, key: InstanceKey, known: Classification, answers: Mapping[str, Rows]) -> Classification:
+        """Return the classification updated with query results; values of failed queries stay unchanged.
+
+        Args:
+            answers: Rows by query name. For a label that they lack, or that is NULL, the pattern applies.
+        """
+        if LABELS in answers:
+            row = {column.lower(): value for column, value in next(iter(answers[LABELS]), {}).items()}
+            labels = {name: _label(name, row[name]) for name in _LABEL_COLUMNS if row.get(name) is not None}
+            known = replace(self.by_patterns(key), lag=known.lag, **labels)
+        return replace(known, lag=_seconds(_single(answers[LAG]))) if LAG in answers else known
 
 
-def _group(pattern: re.Pattern[str], text: str) -> str | None:
-    match = pattern.search(text)
-    return None if match is None else match[1] if pattern.groups else match[0]
-
-
-def classified(known: Classification, answers: Mapping[str, Rows]) -> Classification:
-    """Return the classification updated with query results; values of failed queries stay unchanged.
-
-    Args:
-        answers: Rows by query name.
-    """
-    facts: dict[str, Any] = {}
-    for name, rows in answers.items():
-        text = _single(rows)
-        if name == "promotion_rule":
-            facts[name] = _RULES.get(text.lower(), PromotionRule.NEUTRAL)
-        elif name == "semi_sync_priority":
-            facts[name] = int(text) if _PRIORITY.fullmatch(text) else None
-        elif name == "lag":
-            facts[name] = _seconds(text)
-        else:
-            facts[name] = text
-    return replace(known, **facts)
+def _label(name: str, value: object) -> Any:
+    text = str(value)[:_LONGEST_NAME]
+    if name == "promotion_rule":
+        return _RULES.get(text.lower(), PromotionRule.NEUTRAL)
+    if name == "semi_sync_priority":
+        return int(text) if _PRIORITY.fullmatch(text) else None
+    return text
 
 
 def _single(rows: Rows) -> str:
@@ -141,7 +137,7 @@ class Annotations:
             region=pattern.region or instance.region or None,
             environment=pattern.environment or instance.environment or None,
             instance_alias=instance.alias or None,
-            promotion_rule=instance.promotion_rule if "promotion_rule" in self._classifiers.queries else None,
+            promotion_rule=instance.promotion_rule if LABELS in self._classifiers.queries else None,
             semi_sync_priority=instance.semi_sync.priority,
         )
 

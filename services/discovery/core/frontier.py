@@ -121,7 +121,6 @@ class IgnoreFilters:
         is_genuine: Returns whether to add a replica that a source reports, but no operator has named; None = always.
         instances: Endpoints that are never probed.
         replicas: Endpoints that are ignored if a source reports them as replicas.
-        sources: Endpoints that are ignored if a replica reports them as its source.
         accounts: Accounts of tools that read binary logs; replicas that use them are not servers.
     """
 
@@ -129,7 +128,6 @@ class IgnoreFilters:
     is_genuine: Callable[[InstanceKey], bool] | None = None
     instances: Patterns = ()
     replicas: Patterns = ()
-    sources: Patterns = ()
     accounts: Patterns = ()
 
     def refusal(self, key: InstanceKey) -> str:
@@ -143,12 +141,12 @@ class IgnoreFilters:
         if self.allowed and not any(_is_within(key.host, network) for network in self.allowed):
             return f"not in allow_instances, and reported by {named_by.key}: `primacy discover {key}` adds it"
         if key in named_by.sources:
-            return _first(self.sources, str(key), "ignored by ignore_sources")
+            return ""
         return _first(self.replicas, str(key), "ignored by ignore_replicas")
 
     def excludes(self, key: InstanceKey, named_by: Instance) -> bool:
         """Return whether an operator has excluded an endpoint that an instance reports, and not only not allowed it."""
-        patterns = (*self.instances, *(self.sources if key in named_by.sources else self.replicas))
+        patterns = (*self.instances, *(() if key in named_by.sources else self.replicas))
         return any(pattern.search(str(key)) for pattern in patterns)
 
     def refusal_of(self, probed: Instance) -> str:

@@ -250,7 +250,7 @@ class AccountRefused(DomainError):
 
     def __str__(self) -> str:
         number = self.error_number
-        return f"{self.instance} rejects the probe account ({number}): {self.problem}; check mysql_user and its grants"
+        return f"{self.instance} rejects the probe account ({number}): {self.problem}; check its password and grants"
 
 
 @dataclass

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import enum
 import ipaddress
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -40,12 +39,10 @@ class Naming:
 
     Attributes:
         method: The method that determines the canonical name.
-        reject: Results with a name or an address that matches one of these patterns are rejected.
     """
 
     method: NameMethod = NameMethod.NONE
     expiry: timedelta = timedelta(hours=1)
-    reject: tuple[re.Pattern[str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +97,7 @@ class Names:
     def note(self, host: str, answer: LookupResult, now: datetime) -> HostName:
         """Record the result of a lookup; return the updated cache entry."""
         before = self._known.get(host) or HostName(host, (), host, "", "", None, now)
-        refused = "" if answer.problem else refusal(host, answer, self._naming.reject)
+        refused = "" if answer.problem else refusal(host, answer)
         if answer.problem or refused:
             known = replace(before, refused=refused, problem=answer.problem, expire_time=now + RETRY)
         else:
@@ -141,16 +138,12 @@ class Names:
         return len(gone)
 
 
-def refusal(host: str, answer: LookupResult, reject: Iterable[re.Pattern[str]]) -> str:
+def refusal(host: str, answer: LookupResult) -> str:
     """Return why a result is rejected; empty = it is accepted.
 
     If the name of another host resolved to a loopback address, each node would find a different server under this name.
     Debian, for example, maps its own host name to 127.0.1.1.
     """
-    for text in (answer.canonical, *answer.addresses):
-        for pattern in reject:
-            if text and pattern.search(text):
-                return f"{text} is refused by {pattern.pattern!r}"
     loopback = [address for address in answer.addresses if ipaddress.ip_address(_bare(address)).is_loopback]
     if loopback and host != "localhost":
         return f"{loopback[0]} is this machine's loopback address"

@@ -320,7 +320,7 @@ def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
     if oldest and timedelta(seconds=int(oldest[0]["age_s"])) >= limit:
         return work.failed(
             f"session {oldest[0]['id']} has been changing data for {oldest[0]['age_s']} s without a commit, longer than"
-            f" long_transaction ({limit.total_seconds():g} s): let it end, or kill it",
+            f" {limit.total_seconds():g} s: let it end, or kill it",
             reading=state,
         )
     return work.done("is writable and has no long-running transaction", reading=state)

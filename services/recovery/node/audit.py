@@ -7,13 +7,10 @@ reachable again.
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
-import os
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from pathlib import Path
 from typing import Final, NoReturn
 
 from services.recovery.core.model.recovery import InterruptedStep
@@ -21,8 +18,6 @@ from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.errors import DomainError
 
 log = logging.getLogger(__name__)
-
-_MODE: Final = 0o600
 
 
 Audit = Callable[[InterruptedStep], None]
@@ -32,26 +27,6 @@ Audit = Callable[[InterruptedStep], None]
 def log_stop(stop: InterruptedStep) -> None:
     facts = {**asdict(stop), "stop_time": stop.stop_time.isoformat(), "outcome_known": stop.outcome_known}
     log.warning("recovery.step_stopped", extra=facts)
-
-
-class AuditFile:
-    """Logs interrupted steps and appends them to a file, one JSON object per line, durably."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-
-    def __call__(self, stop: InterruptedStep) -> None:
-        log_stop(stop)
-        facts = {**asdict(stop), "stop_time": stop.stop_time.isoformat(), "outcome_known": stop.outcome_known}
-        try:
-            descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, _MODE)
-            try:
-                os.write(descriptor, json.dumps(facts, separators=(",", ":")).encode() + b"\n")
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
-        except OSError as error:
-            log.error("recovery.audit_not_written", extra={"file": str(self._path), "problem": str(error)})
 
 
 MAX_KEPT: Final = 256

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import ssl
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Literal, Self
 
-from pydantic import BeforeValidator, Field, model_validator
+from pydantic import Field, model_validator
 
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.settings import Duration, ServiceSettings
 from services.shared.runtime.values import read_secret
-
-
-def _tls_mode(value: object) -> object:
-    """Return the TLS mode; `true` and `false` are accepted for compatibility."""
-    return {"true": "required", "1": "required", "false": "off", "0": "off"}.get(str(value).lower(), value)
 
 
 def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:
@@ -38,7 +33,7 @@ def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:
     return context
 
 
-TlsMode = Annotated[Literal["off", "preferred", "required"], BeforeValidator(_tls_mode)]
+TlsMode = Literal["off", "preferred", "required", "verify_ca"]
 
 
 class MysqlAccess(ServiceSettings):
@@ -67,13 +62,12 @@ class MysqlAccess(ServiceSettings):
     mysql_clone_password_file: Path | None = None
     """File with the password of `mysql.clone_user`."""
     mysql_tls: TlsMode = "off"
-    """`required`: connect only with TLS. `preferred`: use TLS if the server offers it, for fleets in which some
-    servers lack it; an attacker on the network can then disable it. One TLS context serves all connections."""
+    """`required`: connect only with TLS; with `mysql.tls_ca_file`, certificates must be signed by it and name the host.
+    `verify_ca`: the same for certificates without host names, such as those that MySQL generates; then any server can
+    impersonate another one. `preferred`: like `required` if the server offers TLS, for fleets in which some servers
+    lack it; an attacker on the network can then disable it."""
     mysql_tls_ca_file: Path | None = None
     """CA certificates that must have signed the servers' certificates, PEM; unset: certificates are not verified."""
-    mysql_tls_verify_names: bool = True
-    """Verified certificates must also match the host name. Turn this off for certificates without host names, such
-    as those that MySQL generates; then any server can impersonate another one."""
     mysql_tls_cert_file: Path | None = None
     """Client certificate, PEM, for accounts that require one."""
     mysql_tls_key_file: Path | None = None
@@ -81,15 +75,17 @@ class MysqlAccess(ServiceSettings):
     mysql_server_key_file: Path | None = None
     """RSA public key of the servers, PEM (`public_key.pem`), for `caching_sha2_password` without TLS."""
     mysql_verified_only: bool | None = None
-    """Send the password only to a server with a verified certificate or the key in `mysql_server_key_file`.
+    """Send the password only to a server with a verified certificate or the key in `mysql.server_key_file`.
     Otherwise, a server that does not have the password in its cache gets it encrypted with a key that it supplies
-    itself, which recovery pins. None: on if a CA file or a server key is configured, and outside private networks.
+    itself, which recovery pins. Unset: on if a CA file or a server key is configured, and outside private networks.
     `true` also keeps replicas from requesting the key of a new source."""
 
     @model_validator(mode="after")
     def _check_tls_files(self) -> Self:
         if (self.mysql_tls_cert_file is None) != (self.mysql_tls_key_file is None):
-            raise ValueError("set both mysql_tls_cert_file and mysql_tls_key_file, or neither")
+            raise ValueError("set both mysql.tls_cert_file and mysql.tls_key_file, or neither")
+        if self.mysql_tls == "verify_ca" and self.mysql_tls_ca_file is None:
+            raise ValueError("mysql.tls is verify_ca, which needs mysql.tls_ca_file")
         return self
 
     @property
@@ -103,10 +99,10 @@ class MysqlAccess(ServiceSettings):
     @property
     def verifies_servers(self) -> bool:
         """Whether there is no connection to a server without a verified certificate."""
-        return self.mysql_tls == "required" and self.mysql_tls_ca_file is not None
+        return self.mysql_tls in ("required", "verify_ca") and self.mysql_tls_ca_file is not None
 
     def _tls_context(self) -> ssl.SSLContext:
-        context = tls_context(self.mysql_tls_ca_file, verify_names=self.mysql_tls_verify_names)
+        context = tls_context(self.mysql_tls_ca_file, verify_names=self.mysql_tls != "verify_ca")
         if self.mysql_tls_cert_file is not None:
             context.load_cert_chain(self.mysql_tls_cert_file, self.mysql_tls_key_file)
         return context
@@ -126,7 +122,7 @@ class MysqlAccess(ServiceSettings):
             read_password=read_password,
             tls=None if read_tls is None else read_tls(),
             read_tls=read_tls,
-            tls_required=self.mysql_tls == "required",
+            tls_required=self.mysql_tls in ("required", "verify_ca"),
             verified_only=self.gives_password_to_verified_only,
             channels_may_request_keys=self.mysql_verified_only is not True,
             server_key=b"" if key_file is None else key_file.read_bytes(),

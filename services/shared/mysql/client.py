@@ -188,7 +188,7 @@ class Client(_Connection):  # type: ignore[misc]
             raise pymysql.OperationalError(
                 _NOT_SECURE,
                 "the server requests the password in clear text, and its identity is not verified: use TLS with "
-                "mysql_tls_ca_file, set mysql_server_key_file, or set mysql_verified_only=false",
+                "mysql.tls_ca_file, set mysql.server_key_file, or set mysql.verified_only = false",
             )
         self._key_requested |= payload == _WANT_KEY
         super().write_packet(payload)

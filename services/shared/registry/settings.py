@@ -16,7 +16,7 @@ from typing import Any, Final
 from services.shared.runtime.values import parse_duration
 
 ANALYSIS: Final = "analysis."
-"""Prefix of settings that override those with which the analysis service was started."""
+"""Prefix of the limits of analysis."""
 AUDIT_KEEP: Final = "audit.keep"
 """How long the group keeps records of the audit log; at least a day, so that a call that shortens it stays recorded."""
 DEFAULT_AUDIT_KEEP: Final = timedelta(days=90)

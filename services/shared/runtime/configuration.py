@@ -34,6 +34,7 @@ _SHARED_TABLES: Final = ("tls", "mysql")
 _TABLES: Final = frozenset({*(service.label for service in Service), "ctl", "hooks", *_SHARED_TABLES})
 _HEADER: Final = re.compile(r"\s*(\[\[?)([\w. -]+)\]\]?\s*(#.*)?")
 _ASSIGNMENT: Final = re.compile(r"\s*([\w.-]+)\s*=")
+_INNER_PATH: Final = re.compile(r"([\w.\[\]]+): ")
 _PROBLEMS: Final = {"tuple_type": 'is not a list, such as ["a", "b"]', "extra_forbidden": "unknown key"}
 _INTERNAL: Final = object()
 
@@ -92,9 +93,11 @@ class ConfigFile:
 
     def place(self, key: str) -> str:
         """Return `FILE:LINE` of a key, or of the innermost table around it."""
-        while key and key not in self.lines:
+        while key:
+            if lines := [line for known, line in self.lines.items() if f"{known}.".startswith(f"{key}.")]:
+                return f"{self.path}:{min(lines)}"
             key = key.rpartition(".")[0]
-        return f"{self.path}:{self.lines[key]}" if key else str(self.path)
+        return str(self.path)
 
 
 def _key_lines(text: str) -> Iterator[tuple[str, int]]:
@@ -120,6 +123,11 @@ def service_of(kind: type[BaseSettings]) -> str:
     return _prefix(kind).removeprefix("PRIMACY_").removesuffix("_").lower()
 
 
+def internal_names(kind: type[BaseSettings]) -> list[str]:
+    """Return the names of the `Internal` fields."""
+    return [name for name, info in kind.model_fields.items() if _INTERNAL in info.metadata]
+
+
 def setting_keys(kind: type[BaseSettings]) -> dict[str, str]:
     """Return the key of each setting of a service, by the name of its field."""
     shared = {name for base in kind.__mro__[1:] for name in getattr(base, "model_fields", ())}
@@ -130,7 +138,7 @@ def setting_keys(kind: type[BaseSettings]) -> dict[str, str]:
             return f"{table}.{rest}"
         return name if name in shared or name in _TABLES else f"{service_of(kind)}.{name}"
 
-    return {name: key_of(name) for name, info in kind.model_fields.items() if _INTERNAL not in info.metadata}
+    return {name: key_of(name) for name in kind.model_fields if name not in internal_names(kind)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,6 +214,8 @@ class Sources:
         problem = _PROBLEMS.get(error["type"], error["msg"].removeprefix("Value error, "))
         words = (word.replace(".", "_") for word in re.findall(r"\w+(?:\.\w+)?", problem))
         name, *inner = error["loc"] or [next((word for word in words if word in self.given), "")]
+        if name == "hooks" and (path := _INNER_PATH.match(problem)):
+            inner, problem = [*inner, *re.findall(r"\w+", path[1])], problem[path.end() :]
         given = self.given.get(str(name))
         if given is None:
             return Mistake(str(self._file.path or ""), self._keys.get(str(name), ""), problem)

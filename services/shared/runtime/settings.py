@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from importlib.metadata import entry_points
 from pathlib import Path
-from typing import Annotated, Any, Final, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Final, Self, TypeVar
 
-from pydantic import BeforeValidator, Field, PlainValidator, field_validator, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, field_validator, model_validator
 from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
 
-from services.shared.runtime.configuration import InvalidSettings, read_settings
+from services.shared.runtime.configuration import Internal, InvalidSettings, read_settings
 from services.shared.runtime.logs import start_logging
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.process import raise_file_limit
@@ -43,6 +43,15 @@ PRIVATE: Final = 0o077
 """File mode mask of the services: stores and their copies are accessible only to their owner."""
 
 Duration = Annotated[timedelta, BeforeValidator(parse_duration)]
+
+
+def _check_positive(span: timedelta) -> timedelta:
+    if span <= timedelta():
+        raise ValueError("must be longer than 0")
+    return span
+
+
+PositiveDuration = Annotated[Duration, AfterValidator(_check_positive)]
 Size = Annotated[int, BeforeValidator(parse_size)]
 HostPort = Annotated[str, BeforeValidator(parse_host_port)]
 
@@ -75,7 +84,7 @@ def parse_exporter(value: object) -> str:
 
 def parse_metrics_exporter(value: object) -> str:
     """Check that a metrics exporter is installed, like `parse_exporter`."""
-    # Prometheus reads metrics itself (`metrics_listen`): the exporter with its name sends nothing.
+    # Prometheus reads metrics itself (`metrics`): the exporter with its name sends nothing.
     return _installed("metrics", entry_points(group=METRICS_EXPORTERS).names - {"prometheus"}, value)
 
 
@@ -101,6 +110,7 @@ LogLevel = Annotated[str, BeforeValidator(parse_log_level)]
 
 
 Address = Annotated[NodeAddress, NoDecode, PlainValidator(lambda value: NodeAddress.parse(str(value)))]
+_METRICS_OFFSET: Final = 100
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  With the loopback address of each.
 
 
@@ -123,6 +133,16 @@ def derived(compute: Callable[[dict[str, Any]], Any]) -> Any:
 def listener(service: Service) -> Any:
     """Declare a field with the address at which a service listens."""
     return derived(lambda values: bound(values["address"], values["bind"]).endpoint(service))
+
+
+def metrics_endpoint(address: NodeAddress, service: Service) -> str:
+    """Return where a service of a node serves its metrics: without TLS, and so only on loopback."""
+    return NodeAddress("127.0.0.1", address.base_port + _METRICS_OFFSET).endpoint(service)
+
+
+def metrics_listener(service: Service) -> Any:
+    """Declare a field with `metrics_endpoint`, or empty if `metrics` is off."""
+    return derived(lambda values: metrics_endpoint(values["address"], service) if values["metrics"] else "")
 
 
 def local_endpoint(service: Service) -> Any:
@@ -166,23 +186,25 @@ class ServiceSettings(BaseSettings):
     """File that gets a line for each call that changes something; `syslog` or `syslog:HOST:PORT` = syslog. Empty: none.
     Every call is in the log of the service and in the group's audit log as well."""
 
-    metrics_listen: OptionalHostPort = ""
-    """Address at which Prometheus reads metrics, such as `127.0.0.1:14057`; empty = none."""
-    metrics_plaintext: bool = False
-    """Allow other hosts to read the metrics without TLS: they contain the names and the state of servers."""
+    metrics: bool = False
+    """Serve the metrics of all services to Prometheus, at `/metrics` of the gateway. The gateway collects them on
+    loopback, at the ports of the services plus 100."""
     metrics_exporter: MetricsExporter = ""
     """Name of an OpenTelemetry exporter for metrics (`otlp_proto_grpc`, `console`), which reads its own settings,
     such as `OTEL_EXPORTER_OTLP_ENDPOINT`; empty = none."""
-    metrics_interval: Duration = Field(default=timedelta(seconds=10), gt=timedelta(0))
-    """Interval between exports."""
     spans_exporter: Exporter = ""
     """Name of an installed OpenTelemetry exporter for the spans of traced calls (`otlp_proto_grpc`, `console`),
     which reads its own settings; empty = none."""
-    spans_of_reads: float = Field(default=0.01, ge=0, le=1)
-    """Share of the calls that only read and begin a trace, 0 to 1. Changes and recoveries always do."""
     trace_url: str = ""
     """URL of a trace, with `{trace_id}`, in the viewer: the command line, the console and messages link to it. Empty:
     they only name it."""
+
+    metrics_listen: Internal[OptionalHostPort] = ""
+    """Address at which this service serves its metrics; empty = none."""
+    metrics_interval: Internal[Duration] = timedelta(seconds=10)
+    """Interval between exports."""
+    spans_of_reads: ClassVar[float] = 0.01
+    """Share of the calls that only read and begin a trace. Changes and recoveries always do."""
 
     @classmethod
     def settings_customise_sources(
@@ -204,16 +226,6 @@ class ServiceSettings(BaseSettings):
         for path in filter(None, parts):
             if not os.access(path, os.R_OK):
                 raise ValueError(f"cannot read {path}")
-        return self
-
-    @model_validator(mode="after")
-    def _metrics_are_for_this_machine(self) -> Self:
-        open_to_all = self.metrics_plaintext or self.allow_plaintext
-        if self.metrics_listen and not is_loopback(self.metrics_listen) and not open_to_all:
-            raise ValueError(
-                f"metrics_listen: every host that can reach {self.metrics_listen} could read the metrics; "
-                "set metrics_plaintext to allow this"
-            )
         return self
 
     @field_validator("roles_file")

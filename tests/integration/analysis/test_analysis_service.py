@@ -282,7 +282,7 @@ async def test_answers_unavailable_while_discovery_was_never_there(tmp_path: Pat
 @pytest.mark.parametrize(
     ("settings", "words"),
     [
-        pytest.param({"LISTEN": "nowhere"}, "PRIMACY_ANALYSIS_LISTEN", id="malformed"),
+        pytest.param({"ADDRESS": "no where"}, "PRIMACY_ANALYSIS_ADDRESS", id="malformed"),
         pytest.param({"LISTNE": "127.0.0.1:0"}, "PRIMACY_ANALYSIS_LISTNE", id="misspelt"),
         pytest.param({"LISTEN": "0.0.0.0:0"}, "allow_plaintext", id="unsafe"),
         pytest.param({"LOG_LEVEL": "LOUD"}, "PRIMACY_ANALYSIS_LOG_LEVEL", id="level"),

@@ -56,7 +56,7 @@ async def test_whole_tree_is_found_from_a_leaf(lab: Lab, start_discovery: StartD
     fleet = await lab.deploy("p@east -> r1@west r2{delay=30}(r3)", flavor=flavor)
     await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
     discovery = await start_discovery(
-        fleet, seeds=[fleet["r3"].endpoint], DATA_CENTER_QUERY="SELECT data_center FROM lab.placement;"
+        fleet, seeds=[fleet["r3"].endpoint], LABELS_QUERY="SELECT data_center FROM lab.placement;"
     )
     classified = {fleet["p"].endpoint: "east", fleet["r1"].endpoint: "west"}
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 import pytest
 from pymysql.constants import COMMAND
 
-from services.discovery.core.classification import Classification, classified
+from services.discovery.core.classification import Classification, Classifiers
 from services.discovery.core.model import ProbeDepth
 from services.discovery.core.statements import SELECT_DUMP_UUIDS, statements_for
 from services.discovery.probe.operator_queries import OperatorQueries
@@ -188,18 +188,18 @@ async def test_operator_query_that_waits_for_a_lock_is_a_gap_and_leaves_what_was
     holder.query("CREATE TABLE meta.site (place VARCHAR(9))")
     holder.query("INSERT INTO meta.site VALUES ('east')")
     runner = OperatorQueries(replace(root, read_timeout=timedelta(milliseconds=300)), threads=1)
-    queries = {"data_center": "SELECT place FROM meta.site", "region": "SELECT 'north'", "lag": "SELECT none FROM none"}
+    queries = {"labels": "SELECT place AS data_center, 'north' AS region FROM meta.site", "lag": "SELECT a FROM b"}
     answers = await runner.ask(key(fleet["p"]), queries)
-    known = classified(Classification(), answers.rows)
+    known = Classifiers().classified(key(fleet["p"]), Classification(), answers.rows)
     assert (known.data_center, known.region) == ("east", "north")
     assert [(gap.what, gap.error_number) for gap in answers.gaps] == [("lag", 1046)]
     holder.query("LOCK TABLES meta.site WRITE")
     blocked = await runner.ask(key(fleet["p"]), queries)
     # The server ends it, or, at the same limit, we end the connection; then nothing else is asked.
-    assert blocked.gaps[0].what == "data_center"
-    assert classified(known, blocked.rows) == known
+    assert blocked.gaps[0].what == "labels"
+    assert Classifiers().classified(key(fleet["p"]), known, blocked.rows) == known
     holder.query("UNLOCK TABLES")
-    assert not (await runner.ask(key(fleet["p"]), {"data_center": queries["data_center"]})).gaps
+    assert not (await runner.ask(key(fleet["p"]), {"labels": queries["labels"]})).gaps
     await runner.close()
     holder.quit()
 

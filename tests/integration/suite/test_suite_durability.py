@@ -30,7 +30,7 @@ class Cluster:
     def __init__(self, fleet: Fleet, directory: Path) -> None:
         account = fleet.credentials.replication
         settings = {
-            "PRIMACY_DISCOVERY_DATA_CENTER_QUERY": "SELECT data_center FROM lab.placement",
+            "PRIMACY_DISCOVERY_LABELS_QUERY": "SELECT data_center FROM lab.placement",
             "PRIMACY_DISCOVERY_POLL": "1s",
             "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s",
             "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,

@@ -51,14 +51,13 @@ async def opened(address: str) -> AsyncIterator[KeyValueStore]:
         await store.close()
 
 
-def hooks_file(directory: Path, notes: Path) -> Path:
+def hooks_in(directory: Path, notes: Path) -> str:
     script = directory / "note.sh"
     script.write_text(SCRIPT)
     script.chmod(0o755)
     note = {"name": "note", "exec": {"argv": [str(script), "{failureType}"], "environment": {"NOTES": str(notes)}}}
     hangs = {"name": "hangs", "exec": {"argv": ["/bin/sh", "-c", "echo hanging; sleep 600"]}, "timeout": "2s"}
-    fails = {"name": "fails", "exec": {"argv": ["/bin/sh", "-c", "echo no; exit 3"]}, "on_failure": "ON_FAILURE_WARN"}
-    file = directory / "hooks.json"
+    fails = {"name": "fails", "exec": {"argv": ["/bin/sh", "-c", "echo no; exit 3"]}, "on_failure": "warn"}
     allows = {"name": "allows", "exec": {"argv": ["/bin/cat", str(directory / "allowed")]}}
     configuration = {
         "pre_graceful_takeover": [allows],
@@ -68,8 +67,7 @@ def hooks_file(directory: Path, notes: Path) -> Path:
         "post_failover": [note],
         "post_unsuccessful_failover": [note],
     }
-    file.write_text(json.dumps(configuration))
-    return file
+    return json.dumps(configuration)
 
 
 def steps_of(recovery: pb.Recovery) -> dict[str, pb.Step]:
@@ -97,7 +95,7 @@ async def test_hooks_and_stores_go_along_with_a_failover_and_never_delay_it(
     notes = tmp_path / "notes"
     async with StoreServer(ETCD, tmp_path) as etcd, opened(etcd.address) as store:
         settings = {
-            "PRIMACY_RECOVERY_HOOKS_FILE": str(hooks_file(tmp_path, notes)),
+            "PRIMACY_RECOVERY_HOOKS": hooks_in(tmp_path, notes),
             "PRIMACY_RECOVERY_KEY_VALUE_STORES": json.dumps([etcd.address, DOWN, hanging]),
             "PRIMACY_RECOVERY_KEY_VALUE_INTERVAL": "500ms",
         }

@@ -45,13 +45,15 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
     spans, figures, messages = Spans(), Figures(), list[dict[str, Any]]()
     ports = ports_in_a_row(4)
-    hooks = tmp_path / "hooks.json"
-    hooks.write_text('{"pre_failover": [{"name": "deploys", "exec": {"argv": ["/bin/true"]}}]}')
     async with otlp_receiver(spans, figures) as collector, message_receiver(messages) as inbox:
-        targets = tmp_path / "targets"
-        targets.write_text(
-            f"# People on call\nseverity=critical cluster=none* json://127.0.0.1:1\njson://127.0.0.1:{inbox}\n"
-        )
+        file = tmp_path / "primacy.toml"
+        file.write_text(f"""
+            [recovery]
+            notify = ["severity=critical cluster=none* json://127.0.0.1:1", "json://127.0.0.1:{inbox}"]
+            [[hooks.pre_failover]]
+            name = "deploys"
+            exec.argv = ["/bin/true"]
+        """)
         settings = {
             "OTEL_EXPORTER_OTLP_ENDPOINT": collector,
             "OTEL_BSP_SCHEDULE_DELAY": "200",
@@ -61,9 +63,8 @@ async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path:
             "PRIMACY_ANALYSIS_METRICS_LISTEN": f"127.0.0.1:{ports + 1}",
             "PRIMACY_RECOVERY_METRICS_LISTEN": f"127.0.0.1:{ports + 2}",
             "PRIMACY_CONSENSUS_METRICS_LISTEN": f"127.0.0.1:{ports + 3}",
-            "PRIMACY_GATEWAY_METRICS_SOURCES": ",".join(f"127.0.0.1:{port}" for port in range(ports, ports + 4)),
-            "PRIMACY_RECOVERY_HOOKS_FILE": str(hooks),
-            "PRIMACY_RECOVERY_NOTIFY_FILE": str(targets),
+            "PRIMACY_GATEWAY_METRICS_SOURCES": json.dumps([f"127.0.0.1:{port}" for port in range(ports, ports + 4)]),
+            "PRIMACY_CONFIG": str(file),
             "PRIMACY_RECOVERY_LINK_URL": "https://primacy.example/{recovery_id}",
         }
         async with (

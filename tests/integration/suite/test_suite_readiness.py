@@ -89,8 +89,7 @@ async def test_obstacles_to_a_failover_show_on_every_node(lab: Lab, tmp_path: Pa
     fleet = await lab.deploy("p -> r1 r2")
     messages, watched = list[dict[str, Any]](), pb.GetHealthResponse()
     async with message_receiver(messages) as inbox:
-        (tmp_path / "targets").write_text(f"severity=critical json://127.0.0.1:{inbox}\n")
-        settings = {"PRIMACY_RECOVERY_NOTIFY_FILE": str(tmp_path / "targets")}
+        settings = {"PRIMACY_RECOVERY_NOTIFY": f'["severity=critical json://127.0.0.1:{inbox}"]'}
         async with Suite(fleet, tmp_path, nodes=2, settings=settings) as suite, asyncio.TaskGroup() as tasks:
             node = suite.node(1)
             watch = tasks.create_task(follow(node, watched))

@@ -88,12 +88,8 @@ async def managed(fleet: Fleet, directory: Path, *others: LabInstance) -> AsyncI
 
     async with contextlib.AsyncExitStack() as stack:
         if fleet.primary.flavor is Flavor.MARIADB:
-            hooks = directory / "hooks.json"
-            hooks.touch(mode=0o600)
-            hooks.write_text(
-                await stack.enter_async_context(rebuild_hook(socket.create_server(("127.0.0.1", 0)), host_at))
-            )
-            settings["PRIMACY_RECOVERY_HOOKS_FILE"] = str(hooks)
+            hook = rebuild_hook(socket.create_server(("127.0.0.1", 0)), host_at)
+            settings["PRIMACY_RECOVERY_HOOKS"] = await stack.enter_async_context(hook)
         else:
             for server in (fleet.primary, *others):
                 await server.execute(*rebuild_grants(credentials))

@@ -17,11 +17,11 @@ pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
 
 
 async def test_hook_of_a_switchover_receives_dead_master_and_may_outlast_its_hold(lab: Lab, tmp_path: Path) -> None:
-    output, hooks = tmp_path / "output", tmp_path / "hooks.json"
+    output = tmp_path / "output"
     argv = ["/bin/sh", "-c", f'sleep 31; echo "$0 $1" > {output}', "{failureType}", "{command}"]
-    hooks.write_text(json.dumps({"pre_failover": [{"name": "slow", "exec": {"argv": argv}, "timeout": "300s"}]}))
+    hooks = json.dumps({"pre_failover": [{"name": "slow", "exec": {"argv": argv}, "timeout": "300s"}]})
     fleet = await lab.deploy("p -> r1")
-    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_RECOVERY_HOOKS_FILE": str(hooks)}) as suite:
+    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_RECOVERY_HOOKS": hooks}) as suite:
         await suite.settled(fleet)
         await suite.node(1).recovery.StartSwitchover(
             pb.StartSwitchoverRequest(cluster=fleet.primary.endpoint), timeout=20

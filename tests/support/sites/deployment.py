@@ -253,11 +253,7 @@ class Sites:
 
         with self._workstation.entered():
             listener = socket.create_server((_WORKSTATION, 0))
-        file = self._etc / "hooks.json"
-        file.touch(mode=0o640)
-        os.chown(file, -1, SERVICE_USER)
-        file.write_text(await self._cleanup.enter_async_context(rebuild_hook(listener, host_at)))
-        return {"PRIMACY_RECOVERY_HOOKS_FILE": str(file)}
+        return {"PRIMACY_RECOVERY_HOOKS": await self._cleanup.enter_async_context(rebuild_hook(listener, host_at))}
 
     def _start_nodes(self, seed: Server, settings: dict[str, str]) -> None:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

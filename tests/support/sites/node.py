@@ -31,7 +31,6 @@ CLUSTER: Final = "shop"
 SERVICE_USER: Final = 65534
 SERVICES: Final = {"discovery": 14051, "analysis": 14052, "recovery": 14053, "consensus": 14054, "gateway": 14056}
 
-_METRICS: Final = "127.0.0.1:14063"
 _FEED_LINES: Final = 8
 _ResponseT = TypeVar("_ResponseT", bound=Message)
 
@@ -197,6 +196,7 @@ def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) 
         f'''
         node = "{site}"
         address = "{node_address(site)}"
+        metrics = true
         roles_file = "roles.json"
         tls = {{ cert_file = "{site}.pem", key_file = "{site}.key", ca_file = "ca.pem" }}
         [mysql]
@@ -210,7 +210,7 @@ def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) 
         tls_ca_file = "mysql/ca.pem"
         [discovery]
         seeds = {json.dumps(seed.split(","))}
-        data_center_query = "SELECT CONCAT('dc', SUBSTRING(@@report_host, 4, 1))"
+        labels_query = "SELECT CONCAT('dc', SUBSTRING(@@report_host, 4, 1)) AS data_center"
         [consensus]
         profile = "wan"
         allow_volatile_store = true  # The directory may be on tmpfs.
@@ -221,6 +221,4 @@ def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) 
     return {
         "PRIMACY_CONFIG": str(file),
         "PRIMACY_ALL_DATA_DIR": ".",  # Each service runs in a directory of its own.
-        "PRIMACY_RECOVERY_METRICS_LISTEN": _METRICS,
-        "PRIMACY_GATEWAY_METRICS_SOURCES": _METRICS,
     }

@@ -11,7 +11,7 @@ from services.analysis.settings import AnalysisSettings
 
 
 def test_defaults_are_those_of_the_reference() -> None:
-    assert AnalysisSettings(_env_file=None).limits == AnalysisLimits(  # type: ignore[call-arg]
+    assert AnalysisSettings().limits == AnalysisLimits(
         lag=timedelta(seconds=10),
         locked_semi_sync=None,
     )

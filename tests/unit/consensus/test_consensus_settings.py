@@ -44,13 +44,13 @@ def test_node_without_members_is_a_group_of_its_own() -> None:
 
 
 def test_durations_reach_the_core_in_nanoseconds() -> None:
-    core = made(heartbeat="50ms", election_min="250ms", election_max="500ms", clock_drift=0.02).core()
+    core = made(heartbeat="50ms", election_min="250ms", election_max="500ms").core()
     assert (core.heartbeat, core.election_min, core.election_max) == (
         50 * MILLISECOND,
         250 * MILLISECOND,
         500 * MILLISECOND,
     )
-    assert core.clock_drift_ppm == 20_000
+    assert core.clock_drift_ppm == 10_000
 
 
 @pytest.mark.parametrize(
@@ -64,9 +64,8 @@ def test_durations_reach_the_core_in_nanoseconds() -> None:
         pytest.param({"heartbeat": "100ms"}, "heartbeat", id="heartbeat-above-a-quarter"),
         pytest.param({"election_max": "901ms"}, "election_max", id="election-max-above-three-times"),
         pytest.param({"election_max": "440ms"}, "one and a half", id="election-max-too-close"),
-        pytest.param({"lease_margin": "9ms"}, "at least one tick", id="margin-below-a-tick"),
         pytest.param({"election_min": "300"}, "unit", id="duration-without-unit"),
-        pytest.param({"max_uncommitted": "16MB"}, "not a size", id="size-in-no-unit-of-ours"),
+        pytest.param({"max_log": "16MB"}, "not a size", id="size-in-no-unit-of-ours"),
         pytest.param({"metrics_listen": "nowhere"}, "host:port", id="metrics-without-port"),
         pytest.param({"member_id": 4}, "for a new group", id="join-with-members"),
     ],
@@ -98,11 +97,9 @@ def test_profile_for_distant_members_fills_in_what_is_not_given() -> None:
     assert made(profile="wan", heartbeat="150ms").core().heartbeat == 150 * MILLISECOND
 
 
-def test_preference_and_bounds_reach_whom_they_are_for() -> None:
+def test_preference_reaches_the_first_configuration() -> None:
     settings = made(members=[{**member, "preference": 10 * member["member_id"]} for member in MEMBERS])
     assert [member.preference for member in settings.configuration().members] == [10, 20, 30]
-    bounded = made(max_inflight=7, max_batch=9, max_uncommitted="1MiB").core()
-    assert (bounded.max_inflight, bounded.max_batch, bounded.max_uncommitted) == (7, 9, 1 << 20)
 
 
 def test_member_that_came_back_waits_to_be_added_under_its_new_id_where_it_was() -> None:

@@ -109,7 +109,8 @@ def test_even_number_of_voters_is_warned_of(size: int, warns: bool) -> None:
 def test_timers_too_short_for_the_round_trip_are_warned_of() -> None:
     far = status(peers=(peer(2, rtt_ns=29 * MILLISECOND), peer(3, rtt_ns=31 * MILLISECOND)))
     assert warnings(far, AROUND, NO_MEMBERS) == (
-        "the round trip to node3 takes 31 ms: raise election_min to at least 310 ms",
+        "the round trip to node3 takes 31 ms, more than a tenth of the election timeout: "
+        "set consensus.profile to wan, or choose a nearer site",
     )
 
 

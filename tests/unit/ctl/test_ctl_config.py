@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import textwrap
 from pathlib import Path
 
@@ -10,10 +11,16 @@ import pytest
 
 from services.consensus.settings import ConsensusSettings
 from services.ctl.__main__ import run
+from services.ctl.configuration import KINDS, SETTINGS
 from services.discovery.settings import DiscoverySettings
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.configuration import read_settings
+from services.shared.mysql.access import MysqlAccess
+from services.shared.runtime.configuration import internal_names, read_settings, service_of, setting_keys
 from services.shared.runtime.nodes import Service
+
+ROOT = Path(__file__).parents[3]
+NOT_SETTINGS = {"RECOVERY_UID", "RECOVERY_KIND", "ANALYSIS_LISTNE"}
+"""Variables that hooks get, and misspelt ones in tests."""
 
 
 def written(directory: Path, text: str) -> dict[str, str]:
@@ -99,6 +106,14 @@ def test_check_names_each_mistake_once_with_its_line(tmp_path: Path, capsys: pyt
         pytest.param('node = "a"\naddress = "10.1.0.1"', "primacy.toml:2: address: 0.0.0.0:14051 is", id="no TLS"),
         pytest.param('node = "a"\naddress = "a b"', "primacy.toml:2: address: 'a b' is not", id="address"),
         pytest.param('[tls]\nca_file = "primacy.toml"', "primacy.toml:2: set all of", id="rule about several"),
+        pytest.param('[consensus]\nheartbeat = "1s"', "primacy.toml:2: consensus.heartbeat: unknown", id="constant"),
+        pytest.param(
+            '[[hooks.fence]]\nname = "a"\ntimeout = 5', "primacy.toml:3: hooks.fence.0.timeout: 5 is not", id="hook"
+        ),
+        pytest.param(
+            "\n#\n[[hooks.fenc]]", "primacy.toml:2: hooks.fenc: unknown point; did you mean fence?", id="point"
+        ),
+        pytest.param('recovery.notify = ["json://a", "b"]', "primacy.toml:1: recovery.notify.1: the last", id="target"),
     ],
 )
 def test_check_finds(text: str, start: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -121,3 +136,27 @@ def test_show_has_the_origin_of_each_value_and_no_secret(
     assert shown["consensus.store_url"] == ("(hidden)", f"{file}:3")
     assert shown["mysql.user"] == ("primacy", "default")
     assert "hunter2" not in printed
+
+
+def test_there_are_at_most_70_settings() -> None:
+    """Each key that the file or a variable can set counts; a list, such as that of hooks, counts once."""
+    assert len(SETTINGS) <= 70
+
+
+def test_repository_names_only_settings_that_exist() -> None:
+    """Tests and benchmarks may also name `Internal` fields, see `ForkedProcess`."""
+    settings = {f"ALL_{name}" for name in setting_keys(MysqlAccess)}
+    settings |= {f"{service_of(kind)}_{name}" for kind in KINDS for name in setting_keys(kind)}
+    internal = {f"{service_of(kind)}_{name}" for kind in KINDS for name in internal_names(kind)}
+    known, known_to_tests = ({name.upper() for name in names} for names in (settings, settings | internal))
+    pattern = re.compile(rf"PRIMACY_((?:ALL|{'|'.join(service_of(kind).upper() for kind in KINDS)})_[A-Z_]*[A-Z])\b")
+    unknown = {
+        (str(file.relative_to(ROOT)), name)
+        for directory in ("services", "docs", "demo", "compose", "deploy", "examples", "tests", "benchmarks")
+        for file in (*ROOT.glob("*.yaml"), *(ROOT / directory).rglob("*"))
+        if file.suffix in (".py", ".md", ".yaml", ".sh", ".service", ".tpl")
+        and not {"node_modules", "install.md"} & {*file.parts}
+        for name in pattern.findall(file.read_text(encoding="utf-8"))
+        if name not in (known_to_tests if directory in ("tests", "benchmarks") else known) | NOT_SETTINGS
+    }
+    assert unknown == set()

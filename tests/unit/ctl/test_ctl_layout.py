@@ -10,6 +10,7 @@ from services.consensus.settings import ConsensusSettings
 from services.ctl.nodes import Service
 from services.ctl.up.layout import ProcessSpec, SuiteOptions, suite_processes
 from services.discovery.settings import DiscoverySettings
+from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.configuration import SettingsT, read_settings, service_of
 from services.shared.runtime.values import CONFIG_VARIABLE
@@ -23,8 +24,6 @@ OPTIONS = SuiteOptions(
     seeds=("db1:3306", "db2:3306"),
     policy="observe",
 )
-
-NODES = ("node1", "node2", "node3")
 
 
 def process(options: SuiteOptions, node: str, service: Service) -> ProcessSpec:
@@ -92,18 +91,9 @@ def test_seeds_go_to_discovery_alone() -> None:
         assert seeds == (["db1:3306,db2:3306"] if spec.service is Service.DISCOVERY else [])
 
 
-def test_settings_of_the_environment_that_nodes_cannot_share_are_set_apart() -> None:
-    told = {
-        "PRIMACY_CONSENSUS_METRICS_LISTEN": "127.0.0.1:6006",
-        "PRIMACY_RECOVERY_AUDIT_FILE": "/log/audit.jsonl",
-        "PRIMACY_ANALYSIS_METRICS_LISTEN": "127.0.0.1:0",
-    }
-    suite = replace(OPTIONS, environment=told)
-    second = process(suite, "node2", Service.CONSENSUS)
-    assert second.environment["PRIMACY_CONSENSUS_METRICS_LISTEN"] == "127.0.0.1:6016"
-    assert second.ports == (6013, 6014, 6016)
-    audit = [process(suite, node, Service.RECOVERY).environment["PRIMACY_RECOVERY_AUDIT_FILE"] for node in NODES]
-    assert audit == ["/log/audit-node1.jsonl", "/log/audit-node2.jsonl", "/log/audit-node3.jsonl"]
-    assert not [name for name in process(suite, "node3", Service.ANALYSIS).environment if "METRICS" in name]
-    alone = process(replace(suite, node_count=1), "node1", Service.RECOVERY)
-    assert "PRIMACY_RECOVERY_AUDIT_FILE" not in alone.environment
+def test_nodes_share_neither_a_file_nor_a_port_for_metrics() -> None:
+    suite = replace(OPTIONS, environment={"PRIMACY_CONSENSUS_ACKNOWLEDGED_FILE": "/safe/acknowledged"})
+    assert settings_of(ConsensusSettings, suite).acknowledged_file == Path("/safe/acknowledged-node2")
+    environ = {CONFIG_VARIABLE: "", "PRIMACY_ALL_METRICS": "true", "PRIMACY_ALL_ADDRESS": "127.0.0.1:6010"}
+    assert read_settings(RecoverySettings, environ).metrics_listen == "127.0.0.1:6112"
+    assert read_settings(GatewaySettings, environ).metrics_sources == tuple(f"127.0.0.1:611{last}" for last in "0123")

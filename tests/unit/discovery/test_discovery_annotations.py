@@ -6,11 +6,12 @@ import asyncio
 import re
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import pytest
 from primacy.consensus.v1 import registry_pb2
 
-from services.discovery.core.classification import Classification, Classifiers, classified
+from services.discovery.core.classification import Classification, Classifiers
 from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import EndpointIgnored, Limits, ProbeDepth, Remembered
 from services.discovery.core.topology import Topology
@@ -23,6 +24,7 @@ from tests.unit.discovery.fleets import REFUSED, at, instance, key, result
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 
 P, R1 = instance("p"), instance("r1", "p")
+classified = partial(Classifiers().classified, key("r1"))
 
 
 def topology_of(*instances: Instance, classifiers: Classifiers | None = None) -> Topology:
@@ -33,9 +35,8 @@ def topology_of(*instances: Instance, classifiers: Classifiers | None = None) ->
 
 
 def test_places_and_aliases_are_told_from_names() -> None:
-    pattern = re.compile(r"^db[0-9]+[.]([a-z]+)[.]")
-    classifiers = Classifiers({}, {"data_center": pattern}, ((re.compile("^db1[.]"), "shop"),))
-    topology = topology_of(instance("db1.east.example"), classifiers=classifiers)
+    classifiers = Classifiers({}, re.compile(r"^(?P<cluster_alias>[a-z]+)[0-9]+[.](?P<data_center>[a-z]+)[.]"))
+    topology = topology_of(instance("shop1.east.example"), classifiers=classifiers)
     (found,) = topology.instances.values()
     (cluster,) = topology.clusters.values()
     assert (found.data_center, found.region, cluster.alias) == ("east", "", "shop")
@@ -44,17 +45,10 @@ def test_places_and_aliases_are_told_from_names() -> None:
 
 def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
     topology = topology_of(P, R1)
-    known = classified(
-        Classification(),
-        {
-            "data_center": [{"x": "east"}],
-            "promotion_rule": [{"x": "Prefer_Not"}],
-            "semi_sync_priority": [{"x": 2}],
-            "lag": [{"x": "31.5"}],
-        },
-    )
+    labels = {"data_center": "east", "PROMOTION_RULE": "Prefer_Not", "semi_sync_priority": 2, "other": 1}
+    known = classified(Classification(), {"labels": [labels], "lag": [{"x": "31.5"}]})
     topology.classify(key("r1"), known, (), at(5))
-    failed = (ReadingGap("region", 1146, "no such table"),)
+    failed = (ReadingGap("labels", 1146, "no such table"),)
     topology.classify(key("r1"), classified(known, {}), failed, at(6))
     topology.apply(result(R1, at_s=7))
     found = topology.instances[key("r1")]
@@ -69,7 +63,7 @@ def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
     ("name", "answer", "value"),
     [
         pytest.param("promotion_rule", [{"x": "maybe"}], PromotionRule.NEUTRAL, id="unknown_word"),
-        pytest.param("promotion_rule", [], PromotionRule.NEUTRAL, id="no_row"),
+        pytest.param("promotion_rule", [], None, id="no_row"),
         pytest.param("lag", [{"x": None}], None, id="unknown_lag_is_not_zero"),
         pytest.param("lag", [{"x": -0.4}], timedelta(), id="clock_that_is_a_little_behind"),
         pytest.param("lag", [{"x": "much"}], None, id="lag_that_is_no_number"),
@@ -79,12 +73,19 @@ def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
     ],
 )
 def test_answer_of_an_unexpected_kind_is_unknown(name: str, answer: list[dict[str, object]], value: object) -> None:
-    assert getattr(classified(Classification(), {name: answer}), name) == value
+    answers = {name: answer} if name == "lag" else {"labels": [{name: row["x"]} for row in answer]}
+    assert getattr(classified(Classification(), answers), name) == value
+
+
+def test_label_that_the_query_no_longer_returns_is_taken_from_the_name() -> None:
+    classifiers = Classifiers({}, re.compile("(?P<region>[a-z]+)"))
+    known = Classification(region="west", promotion_rule=PromotionRule.MUST_NOT)
+    assert classifiers.classified(key("east1"), known, {"labels": [{"region": None}]}) == Classification(region="east")
 
 
 def test_what_was_classified_survives_a_restart() -> None:
     before = replace(P, data_center="east", promotion_rule=PromotionRule.PREFER, cluster_id="c")
-    classifiers = Classifiers({"promotion_rule": "SELECT 1"})
+    classifiers = Classifiers({"labels": "SELECT 1"})
     topology = Topology(Limits(), Remembered((before,)), classifiers)
     topology.apply(result(P, at_s=1))
     found = topology.instances[key("p")]
@@ -149,9 +150,7 @@ def test_endpoint_that_a_server_names_is_followed_where_the_list_allows_it(host:
 
 def test_filters_end_the_way_up_and_down() -> None:
     async def work() -> None:
-        filters = IgnoreFilters(
-            instances=patterns("^never"), replicas=patterns("^tool"), sources=patterns("^upstream:3306$")
-        )
+        filters = IgnoreFilters(instances=patterns("^never", "^upstream:3306$"), replicas=patterns("^tool"))
         middle = replace(instance("m", "upstream"), reported_replicas=(key("tool1"), key("never"), key("r")))
         async with Watched(middle, filters=filters) as watched:
             for name in ("upstream", "tool1", "never", "r"):
@@ -159,7 +158,7 @@ def test_filters_end_the_way_up_and_down() -> None:
             await asyncio.sleep(20)
             assert {one.host for one in watched.topology.instances} == {"m", "r"}
             assert {one.host for one in watched.poller.status().refused} == {"upstream", "tool1", "never"}
-            assert "ignore_sources" in watched.poller.status().refused[key("upstream")]
+            assert "ignore_instances" in watched.poller.status().refused[key("upstream")]
             with pytest.raises(EndpointIgnored):
                 watched.poller.request_endpoint(key("never"))
             watched.poller.request_endpoint(key("tool1"))  # The way down ends there, but one may ask for it.

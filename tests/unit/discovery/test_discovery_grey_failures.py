@@ -159,7 +159,7 @@ def test_nothing_is_written_unless_the_operator_names_a_table() -> None:
 
 @pytest.mark.parametrize("table", ["writes", "a.b.c", "a.`b`", "a.b; DROP TABLE x", "a. b"])
 def test_table_that_is_no_name_is_refused(table: str) -> None:
-    with pytest.raises(ValueError, match="write_probe_table must be"):
+    with pytest.raises(ValueError, match="must be schema"):
         DiscoverySettings.model_validate({"node": "n1", "write_probe_table": table})
 
 

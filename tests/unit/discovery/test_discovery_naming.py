@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import threading
 from dataclasses import replace
 from datetime import timedelta
@@ -64,12 +63,10 @@ def test_resolver_that_fails_takes_nothing_away_and_is_asked_again_soon() -> Non
     [
         pytest.param(LookupResult(("127.0.1.1",), "db1"), "loopback", id="loopback"),
         pytest.param(LookupResult(("::1",)), "loopback", id="loopback_6"),
-        pytest.param(LookupResult(("10.0.0.3",), "parking.example"), "parking", id="name"),
-        pytest.param(LookupResult(("10.9.0.3",), "db1"), "10.9", id="address"),
     ],
 )
 def test_answer_that_is_refused_is_remembered_and_changes_nothing(answer: LookupResult, reason: str) -> None:
-    names = Names(Naming(reject=(re.compile("parking"), re.compile(r"^10\.9\."))))
+    names = Names(Naming())
     names.note("db1", HERE, at(0))
     refused = names.note("db1", answer, at(1))
     assert reason in refused.refused

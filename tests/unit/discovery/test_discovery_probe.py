@@ -236,20 +236,23 @@ def test_failure_says_its_kind(number: int, kind: FailureKind) -> None:
 
 
 @pytest.mark.parametrize("query", ["SELECT 1; SELECT 2", "SELECT 1 -- of the site", "SELECT 1 --"])
-@pytest.mark.parametrize("name", ["data_center_query", "promotion_rule_query", "lag_query"])
+@pytest.mark.parametrize("name", ["labels_query", "lag_query"])
 def test_setting_that_is_more_than_one_plain_statement_is_refused(name: str, query: str) -> None:
-    with pytest.raises(ValueError, match=f"{name} must be one statement"):
+    with pytest.raises(ValueError, match="must be one statement"):
         DiscoverySettings.model_validate({"node": "n1", name: query})
 
 
 def test_setting_may_end_in_a_semicolon() -> None:
-    assert DiscoverySettings.model_validate({"node": "n1", "data_center_query": "SELECT 5--1;\n"})
+    assert DiscoverySettings.model_validate({"node": "n1", "labels_query": "SELECT 5--1;\n"})
 
 
-@pytest.mark.parametrize("name", ["data_center_pattern", "region_pattern", "environment_pattern"])
-def test_pattern_that_does_not_compile_is_refused(name: str) -> None:
-    with pytest.raises(ValueError, match=f"{name} is not a regular expression"):
-        DiscoverySettings.model_validate({"node": "n1", name: "("})
+@pytest.mark.parametrize(
+    ("pattern", "problem"),
+    [("(", "not a regular expression"), ("(dc.)", "needs groups"), ("(?P<dc>.)", "needs groups")],
+)
+def test_host_pattern_without_known_groups_is_refused(pattern: str, problem: str) -> None:
+    with pytest.raises(ValueError, match=problem):
+        DiscoverySettings(host_pattern=pattern)
 
 
 def test_routine_probe_accepts_no_more_data_than_a_full_one() -> None:

@@ -10,14 +10,9 @@ import pytest
 from docs.reference import wrap
 from docs.reference.accounts import GRANTING_FILES, with_current_grants
 from docs.reference.generate import HERE, PAGES
-from services.ctl.configuration import KINDS
-from services.shared.mysql.access import MysqlAccess
-from services.shared.runtime.configuration import setting_keys
-from services.shared.runtime.values import ALL_SERVICES
 
 ROOT = HERE.parents[1]
 WRITTEN = [ROOT / "README.md", *wrap.WRITTEN_PAGES]
-SETTING = re.compile(r"PRIMACY_(?:ALL|DISCOVERY|ANALYSIS|RECOVERY|CONSENSUS|CTL)_[A-Z_]*[A-Z]")
 
 
 @pytest.mark.parametrize("name", PAGES)
@@ -46,15 +41,6 @@ def test_wrapping_keeps_lists_code_and_tables() -> None:
     assert shown.startswith(f"{code}\n\n{table}\n- word")
     assert shown.endswith(" `primacy status --full`\n- next")
     assert shown.count("\n  word ") == 1, "the item continues on one more line"
-
-
-@pytest.mark.parametrize("page", [page for page in WRITTEN if page.name != "hooks.md"], ids=lambda page: page.name)
-def test_settings_in_pages_exist(page: Path) -> None:
-    """The page about hooks names variables that hooks get."""
-    settings = [(kind.model_config["env_prefix"], [*setting_keys(kind)]) for kind in KINDS]
-    settings.append((ALL_SERVICES, [*setting_keys(MysqlAccess)]))
-    known = {f"{prefix}{name.upper()}" for prefix, fields in settings for name in fields}
-    assert set(SETTING.findall(page.read_text(encoding="utf-8"))) <= known
 
 
 def anchors_of(page: Path) -> set[str]:

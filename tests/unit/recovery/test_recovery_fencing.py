@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from dataclasses import replace
 from typing import Final
 
@@ -120,7 +121,7 @@ async def test_cancelled_failover_asks_no_fencer_any_more() -> None:
             id="background",
         ),
         pytest.param(
-            '{"name":"a","exec":{"argv":["/x"]},"on_failure":"ON_FAILURE_RETRY"}',
+            '{"name":"a","exec":{"argv":["/x"]},"on_failure":"retry"}',
             "on_failure are not allowed",
             id="repeated",
         ),
@@ -128,7 +129,7 @@ async def test_cancelled_failover_asks_no_fencer_any_more() -> None:
 )
 def test_fencers_are_asked_once_each_within_one_step(fencers: str, problem: str) -> None:
     with pytest.raises(SnapshotFileError, match=problem):
-        read_hooks('{"fence": [' + fencers + "]}")
+        read_hooks({"fence": json.loads(f"[{fencers}]")})
 
 
 def test_fencer_is_told_whom_to_fence_and_under_which_token() -> None:

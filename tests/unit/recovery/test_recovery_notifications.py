@@ -24,7 +24,6 @@ from services.recovery.integrations.notifications.messages import (
     of_blocked,
     of_lost_quorum,
     of_recovery,
-    parse_targets,
 )
 from services.shared.topology.key import InstanceKey
 
@@ -190,9 +189,7 @@ def test_alarm_about_a_replaced_primary_is_covered_until_something_new_happens()
 
 
 def test_targets_choose_by_severity_and_cluster() -> None:
-    everything, shop = parse_targets(
-        ["# on call", "", "severity=info json://a", "severity=critical cluster=shop* slack://secret/x"]
-    )
+    everything, shop = map(Target.parse, ["severity=info json://a", "severity=critical cluster=shop* slack://secret/x"])
     told = message(FAILOVER)
     assert everything.wants(told)
     assert not shop.wants(told)
@@ -202,14 +199,14 @@ def test_targets_choose_by_severity_and_cluster() -> None:
 
 
 @pytest.mark.parametrize("line", ["secret", "severity=high slack://secret", "shop slack://secret"])
-def test_errors_in_the_file_name_the_line_and_no_secret(line: str) -> None:
-    with pytest.raises(ValueError, match="line 1") as raised:
-        parse_targets([line])
+def test_error_in_a_target_has_no_secret(line: str) -> None:
+    with pytest.raises(ValueError, match="URL") as raised:
+        Target.parse(line)
     assert "secret" not in str(raised.value)
 
 
 def test_default_target_gets_warnings_of_all_clusters() -> None:
-    assert parse_targets(["json://a"]) == (Target("json://a", Severity.WARNING, "*"),)
+    assert Target.parse("json://a") == Target("json://a", Severity.WARNING, "*")
 
 
 def test_trace_covers_the_time_from_the_first_evidence_to_the_end() -> None:

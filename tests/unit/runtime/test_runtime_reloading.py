@@ -5,7 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from services.recovery.__main__ import Inputs
+from services.recovery.core.hooks import PostEvent
 from services.recovery.settings import RecoverySettings
+from services.shared.runtime.configuration import read_settings
 from services.shared.runtime.reloading import Reloading
 
 
@@ -31,9 +33,9 @@ def test_all_secrets_of_recovery_are_rotated(tmp_path: Path) -> None:
     given = {
         "mysql_replication_user": "repl",
         "mysql_clone_user": "clone",
-        **dict.fromkeys((*names, "notify_file"), file),
+        **dict.fromkeys(names, file),
     }
-    inputs = Inputs.read(RecoverySettings.model_validate(given))
+    inputs = Inputs.read(RecoverySettings.model_validate(given), {"PRIMACY_CONFIG": ""})
     file.write_text("json://new\n")
     credentials = inputs.reach.credentials
     assert [
@@ -42,5 +44,24 @@ def test_all_secrets_of_recovery_are_rotated(tmp_path: Path) -> None:
         inputs.access.consul_token(),
         inputs.access.etcd_account.password(),
         inputs.proxysql.password(),
-        inputs.targets()[0].url,
-    ] == ["json://new"] * (len(names) + 1)
+    ] == ["json://new"] * len(names)
+
+
+def test_hooks_and_targets_follow_the_file_unless_it_has_a_mistake(tmp_path: Path) -> None:
+    file = tmp_path / "primacy.toml"
+    environ = {"PRIMACY_CONFIG": str(file)}
+
+    def write(secret: str, more: str = "") -> None:
+        hook = f'[[hooks.post_failover]]\nname = "chat"\nhttp.url = "https://chat/{secret}"'
+        file.write_text(f'[recovery]\nnotify = ["json://{secret}"]\n{more}\n{hook}')
+
+    def current() -> tuple[str, object]:
+        return inputs.targets()[0].url, inputs.hooks().hooks[0].action
+
+    write("old")
+    inputs = Inputs.read(read_settings(RecoverySettings, environ), environ)
+    for mistake in ("polcy = 1", 'drain_timeout = "soon"', "not TOML"):
+        write("new", mistake)
+        assert current() == ("json://old", PostEvent("https://chat/old", {}))
+    write("new")
+    assert current() == ("json://new", PostEvent("https://chat/new", {}))

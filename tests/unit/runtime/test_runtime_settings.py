@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 from pydantic import ValidationError
@@ -138,17 +136,3 @@ def test_secret_loses_its_trailing_newline_only(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_text(" pass word \n", encoding="utf-8")
     assert read_secret(file) == " pass word "
-
-
-@pytest.mark.parametrize(
-    ("settings", "allowed"),
-    [
-        pytest.param({"metrics_listen": "127.0.0.1:14057"}, True, id="this-machine"),
-        pytest.param({"metrics_listen": "0.0.0.0:14057"}, False, id="all-machines"),
-        pytest.param({"metrics_listen": "0.0.0.0:14057", "metrics_plaintext": True}, True, id="that-is-meant"),
-        pytest.param({"metrics_listen": "0.0.0.0:14057", "allow_plaintext": True}, True, id="staging"),
-    ],
-)
-def test_metrics_are_for_this_machine_unless_others_are_meant(settings: dict[str, Any], *, allowed: bool) -> None:
-    with nullcontext() if allowed else pytest.raises(ValidationError, match="metrics_plaintext"):
-        ServiceSettings(**settings)

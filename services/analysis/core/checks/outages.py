@@ -216,7 +216,7 @@ def unmonitored(view: ClusterView) -> Iterator[Seen]:
                 f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"
                 + (f" ({why})" if why else ""),
                 f"if it is your server: `primacy discover {missing[0]}`, or with an address that reaches it, and"
-                " correct its report_host; if it is a tool, add it to PRIMACY_DISCOVERY_IGNORE_REPLICAS",
+                " correct its report_host; if it is a tool, add it to discovery.ignore_replicas",
             )
 
 

@@ -267,8 +267,7 @@ def _rejoin_account(subject: Subject) -> Verdict:
         return None
     return Fault(
         "recoveries have no replication account for this server after another one was promoted",
-        remedy="set PRIMACY_RECOVERY_REPLICATION_USER and its password file on every node, and name the account in"
-        " PRIMACY_DISCOVERY_RECOVERY_REPLICATION_USER, too",
+        remedy="set mysql.replication_user and its password file on every node",
     )
 
 

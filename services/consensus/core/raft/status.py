@@ -146,8 +146,8 @@ def _timing(status: CoreStatus, election_min_ns: int) -> Iterable[str]:
         if slow and peer.member_id in status.configuration.voters and peer.rtt_ns is not None:
             yield (
                 f"the round trip to {name_of(status.configuration, peer.member_id)} takes "
-                f"{peer.rtt_ns / MILLISECOND:.0f} ms: raise election_min to at least "
-                f"{peer.rtt_ns * ROUND_TRIPS / MILLISECOND:.0f} ms"
+                f"{peer.rtt_ns / MILLISECOND:.0f} ms, more than a tenth of the election timeout: "
+                "set consensus.profile to wan, or choose a nearer site"
             )
 
 

@@ -247,7 +247,7 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
     if not user:
         raise Refused(
             ChangeRefusal.NO_CREDENTIALS,
-            f"no replication account is known for {primary.key}; set PRIMACY_RECOVERY_REPLICATION_USER and "
+            f"no replication account is known for {primary.key}; set mysql.replication_user and "
             "its password file, or a query, or grant primacy's account SELECT on mysql.slave_master_info",
         )
     attach = sequences.attach(primary, replica.key, channel, user)

@@ -178,7 +178,7 @@ def remedy_of(scope: Scope | None) -> str:
         scope: Scope of the policy; None = it is a setting of the node.
     """
     if scope is None:
-        return "PRIMACY_RECOVERY_POLICY=act allows recoveries by this node"
+        return "recovery.policy = act allows recoveries by this node"
     name = str(scope.instance) if scope.instance is not None else scope.cluster_id or "fleet"
     return f"`primacy policy set {name} --mode act --reason …` allows recoveries"
 

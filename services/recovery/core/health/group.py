@@ -207,4 +207,4 @@ def _differences(reports: Sequence[NodeReport]) -> Iterator[Condition]:
             yield problem(Condition.TYPE_VERSIONS, "versions-differ", evidence, "complete the upgrade")
         if first.mode != second.mode:
             evidence = f"{first.node} runs in mode {first.mode}, {second.node} in mode {second.mode}"
-            yield not_ready("modes-differ", evidence, "give all nodes the same PRIMACY_RECOVERY_POLICY")
+            yield not_ready("modes-differ", evidence, "give all nodes the same recovery.policy")

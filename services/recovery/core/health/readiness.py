@@ -190,9 +190,7 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
         evidence = f"policy requires a fence, but there is no fencing hook on {', '.join(nodes_without_hook)}"
-        yield not_ready(
-            "no-fencing-hook", evidence, "add one to PRIMACY_RECOVERY_HOOKS_FILE, or do not require a fence"
-        )
+        yield not_ready("no-fencing-hook", evidence, "add one as [[hooks.fence]], or do not require a fence")
 
 
 def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:
@@ -240,6 +238,6 @@ def replication_account_missing(node: str, server: InstanceKey) -> Condition:
         "no-replication-account",
         f"{server} has no stored replication account (START REPLICA USER=…), and recovery on {node} knows none:"
         " it could not connect to a new primary",
-        "set PRIMACY_RECOVERY_REPLICATION_USER and its password file, or store the account in the channel",
+        "set mysql.replication_user and its password file, or store the account in the channel",
         server,
     )

@@ -1,7 +1,9 @@
-"""Reads the hooks file: a `HookConfiguration` in protobuf JSON. Errors name the field."""
+"""Reads the table `hooks` of the node's file, which has the fields of a `HookConfiguration`. Errors name the field."""
 
 from __future__ import annotations
 
+import difflib
+import json
 import re
 from collections.abc import Iterator
 from typing import Final
@@ -25,9 +27,11 @@ from services.recovery.core.hooks import (
     RunProgram,
 )
 from services.shared.runtime.mapping import duration_from_proto
-from services.shared.runtime.values import parse_host_port
+from services.shared.runtime.values import parse_duration, parse_host_port
 from services.shared.topology.snapshot_file import SnapshotFileError, read_message
 
+_MAY_VETO: Final = "detection_may_veto"
+_KEYS: Final = (*(point.value for point in HookPoint), _MAY_VETO)
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _LOOKS_LIKE_ONE: Final = re.compile(r"\{[A-Za-z]+\}")
 _ON_FAILURE: Final = {
@@ -45,27 +49,54 @@ class _Wrong(ValueError):
         self.path = path
 
 
-def read_hooks(text: str) -> Hooks:
-    message = read_message(text, pb.HookConfiguration)
+def read_hooks(table: object) -> Hooks:
+    """Return the hooks in a table, or raise `SnapshotFileError`."""
+    if not isinstance(table, dict):
+        raise SnapshotFileError((), "is not a table such as [[hooks.pre_failover]]")
+    for key in table.keys() - _KEYS:
+        nearest = difflib.get_close_matches(key, _KEYS, n=1, cutoff=0)[0]
+        raise SnapshotFileError((key,), f"unknown point; did you mean {nearest}?")
+    if not isinstance(may_veto := table.get(_MAY_VETO, False), bool):
+        raise SnapshotFileError((_MAY_VETO,), "is not true or false")
     hooks: list[Hook] = []
     for point in HookPoint:
-        names: set[str] = set()
-        for place, hook_message in enumerate(getattr(message, point.value)):
+        if not isinstance(written := table.get(point.value, []), list):
+            raise SnapshotFileError((point.value,), f"needs double brackets: [[hooks.{point.value}]]")
+        for place, fields in enumerate(written):
             try:
-                hook = _hook(point, hook_message)
-                if hook.name in names:
+                hook = _hook(point, _message(fields))
+                if any(other.subject == hook.subject for other in hooks):
                     raise _Wrong(("name",), "is the name of another hook of this point")
             except _Wrong as wrong:
                 raise SnapshotFileError((point.value, place, *wrong.path), str(wrong)) from None
-            names.add(hook.name)
             hooks.append(hook)
     for hook in hooks:
         if hook.point in (HookPoint.FENCE, HookPoint.REBUILD) and (hook.background or hook.on_failure is not None):
             problem = "are called once each, and recovery waits for them: background and on_failure are not allowed"
             raise SnapshotFileError((hook.point.value,), problem)
-    if len(message.rebuild) > 1:
+    if sum(hook.point is HookPoint.REBUILD for hook in hooks) > 1:
         raise SnapshotFileError((HookPoint.REBUILD.value,), "has more than one hook")
-    return Hooks(tuple(hooks), message.detection_may_veto)
+    return Hooks(tuple(hooks), may_veto)
+
+
+def _message(fields: object) -> pb.Hook:
+    """Parse a hook, whose `timeout` and `on_failure` are written as in the rest of the file: `500ms`, `abort`."""
+    if not isinstance(fields, dict):
+        raise _Wrong((), "is not a table")
+    respelled = dict(fields)
+    if "on_failure" in fields:
+        if fields["on_failure"] not in ("abort", "warn", "retry"):
+            raise _Wrong(("on_failure",), "is not abort, warn or retry")
+        respelled["on_failure"] = f"ON_FAILURE_{fields['on_failure'].upper()}"
+    if "timeout" in fields:
+        try:
+            respelled["timeout"] = f"{parse_duration(fields['timeout']).total_seconds():f}s"
+        except ValueError as error:
+            raise _Wrong(("timeout",), str(error)) from None
+    try:
+        return read_message(json.dumps(respelled, default=str), pb.Hook)
+    except SnapshotFileError as error:
+        raise _Wrong((), str(error)) from None
 
 
 def _hook(point: HookPoint, message: pb.Hook) -> Hook:
@@ -79,7 +110,7 @@ def _hook(point: HookPoint, message: pb.Hook) -> Hook:
     if message.background and on_failure is OnFailure.ABORT:
         raise _Wrong(("on_failure",), "nothing waits for a hook in the background, so it cannot abort anything")
     if message.attempts and on_failure is not OnFailure.RETRY:
-        raise _Wrong(("attempts",), "is allowed with ON_FAILURE_RETRY only")
+        raise _Wrong(("attempts",), 'is allowed only with on_failure = "retry"')
     if message.attempts > MOST_ATTEMPTS:
         raise _Wrong(("attempts",), f"is more than {MOST_ATTEMPTS}")
     attempts = message.attempts or DEFAULT_ATTEMPTS

@@ -87,6 +87,23 @@ class Target:
     severity: Severity = Severity.WARNING
     clusters: str = "*"
 
+    @classmethod
+    def parse(cls, text: str) -> Target:
+        """Parse a URL after the filters `severity=…` and `cluster=…`, if any; `ValueError` never repeats the text."""
+        *filters, url = text.split() or ("",)
+        if "://" not in url:
+            raise ValueError("the last word is not a URL such as slack://…")
+        target = cls(url)
+        for condition in filters:
+            name, _, value = condition.partition("=")
+            if name == "severity" and value.upper() in Severity.__members__:
+                target = replace(target, severity=Severity[value.upper()])
+            elif name == "cluster" and value:
+                target = replace(target, clusters=value)
+            else:
+                raise ValueError("use severity=info|warning|critical or cluster=PATTERN before the URL")
+        return target
+
     def wants(self, notification: Notification) -> bool:
         matches = not notification.cluster or fnmatchcase(notification.cluster, self.clusters)
         return matches and notification.severity >= self.severity
@@ -95,32 +112,6 @@ class Target:
     def name(self) -> str:
         """The kind of target, without its secrets."""
         return self.url.partition(":")[0]
-
-
-def parse_targets(lines: Iterable[str]) -> tuple[Target, ...]:
-    """Return the targets in a file: on each line, a URL after the filters `severity=…` and `cluster=…`, if any.
-
-    Raises:
-        ValueError: A line is malformed; the text names its number, never its content, which may be secret.
-    """
-    targets = []
-    for number, line in enumerate(lines, start=1):
-        *filters, url = ("",) if line.startswith("#") else line.split() or ("",)
-        if not url:
-            continue
-        target = Target(url)
-        if "://" not in url:
-            raise ValueError(f"line {number}: the last word is not a URL such as slack://…")
-        for condition in filters:
-            name, _, value = condition.partition("=")
-            if name == "severity" and value.upper() in Severity.__members__:
-                target = Target(target.url, Severity[value.upper()], target.clusters)
-            elif name == "cluster" and value:
-                target = Target(target.url, target.severity, value)
-            else:
-                raise ValueError(f"line {number}: use severity=info|warning|critical or cluster=PATTERN before the URL")
-        targets.append(target)
-    return tuple(targets)
 
 
 def of_recovery(recovery: Recovery, block_period: timedelta) -> Notification | None:

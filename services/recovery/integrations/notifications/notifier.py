@@ -185,6 +185,8 @@ class Notifier:
         led_since_s, is_known = math.inf, False
         while True:
             await asyncio.sleep(period_s)
+            if not self._targets():
+                continue
             if not self._leads():
                 led_since_s, is_known = math.inf, False
                 if (notification := lost_quorum()) is not None:

@@ -193,14 +193,14 @@ def test_file_says_hooks() -> None:
     text = """{
       "pre_failover": [
         {"name": "check", "exec": {"argv": ["/opt/check", "{failedHost}"], "environment": {"A": "b"}},
-         "timeout": "5s", "on_failure": "ON_FAILURE_RETRY", "attempts": 4},
+         "timeout": "5s", "on_failure": "retry", "attempts": 4},
         {"name": "log", "http": {"url": "https://hooks.example/x?y=1", "headers": {"X": "1"}}, "background": true}
       ],
       "post_failover": [{"name": "tell", "grpc": {"endpoint": "127.0.0.1:7000"}}],
       "detection_may_veto": true
     }"""
 
-    assert read_hooks(text) == Hooks(
+    assert read_hooks(json.loads(text)) == Hooks(
         (
             Hook(
                 HookPoint.PRE_FAILOVER,
@@ -233,11 +233,11 @@ def test_file_says_hooks() -> None:
         ({"exec": {"argv": ["x", "{failedhost}"]}}, "exec.argv[1]: is not a placeholder"),
         ({"timeout": "86401s"}, "pre_failover[0].timeout: is not between 0 and one day"),
         ({"timeout": "0s"}, "pre_failover[0].timeout: is not between 0 and one day"),
-        ({"attempts": 2}, "pre_failover[0].attempts: is allowed with ON_FAILURE_RETRY only"),
-        ({"background": True, "on_failure": "ON_FAILURE_ABORT"}, "pre_failover[0].on_failure: nothing waits"),
+        ({"attempts": 2}, "pre_failover[0].attempts: is allowed only with"),
+        ({"background": True, "on_failure": "abort"}, "pre_failover[0].on_failure: nothing waits"),
         ({"exec": None, "http": {"url": "file:///etc/passwd"}}, "pre_failover[0].http.url: is not http://"),
         ({"exec": None, "grpc": {"endpoint": "7000"}}, "pre_failover[0].grpc.endpoint: '7000' is not host:port"),
-        ({"shell": "rm"}, 'no field named "shell" at "HookConfiguration.pre_failover[0]"'),
+        ({"shell": "rm"}, 'no field named "shell" at "Hook"'),
     ],
 )
 def test_file_that_says_something_impossible_is_refused_by_field(wrong: dict[str, Any], told: str) -> None:
@@ -245,16 +245,16 @@ def test_file_that_says_something_impossible_is_refused_by_field(wrong: dict[str
     each = {name: value for name, value in {**good, **wrong}.items() if value is not None}
 
     with pytest.raises(SnapshotFileError) as refused:
-        read_hooks(json.dumps({"pre_failover": [each]}))
+        read_hooks({"pre_failover": [each]})
     assert told in str(refused.value)
 
 
 def test_two_hooks_of_one_point_need_two_names() -> None:
     each = {"name": "check", "exec": {"argv": ["/bin/true"]}}
 
-    assert len(read_hooks(json.dumps({"pre_failover": [each], "post_failover": [each]})).hooks) == 2
+    assert len(read_hooks({"pre_failover": [each], "post_failover": [each]}).hooks) == 2
     with pytest.raises(SnapshotFileError, match=r"pre_failover\[1\]\.name"):
-        read_hooks(json.dumps({"pre_failover": [each, each]}))
+        read_hooks({"pre_failover": [each, each]})
 
 
 def test_documentation_names_every_variable_and_every_placeholder() -> None:
