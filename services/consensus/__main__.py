@@ -46,6 +46,9 @@ def main(internal: Mapping[str, object] | None = None) -> None:
     start_logging("consensus", settings.node, settings.log_level)
     statistics = StoreStatistics()
     store, stored = _open(settings, statistics)
+    if sys.argv[1:] == ["--create-store"]:  # For `primacy init`.
+        store.close()
+        return
     try:
         while (why := asyncio.run(_serve(settings, store, stored, statistics))) is not None:
             with _store_errors():

@@ -71,6 +71,10 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "server-key": "registry.items:server_key",
     },
     "Set up and operate primacy": {
+        "init": "setup:init",
+        "join": "setup:join",
+        "invite": "setup:invite",
+        "login": "setup:login",
         "up": "up:up",
         "config": "config:app",
         "routing": "routing:app",

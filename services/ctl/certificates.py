@@ -1,31 +1,23 @@
-"""A private certificate authority as PEM files in a directory, and the roles file beside the certificates.
-
-Certificates have the key identifiers and key usage of RFC 5280, without which Python 3.13 and later refuse them.
-"""
+"""A private certificate authority as PEM files in a directory, and the roles file beside the certificates."""
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-from ipaddress import ip_address
+from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from services.ctl.failure import CtlError, Exit
+from services.shared.runtime.certificates import Signer, key_pem, new_key
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.private_files import create_private, replace_file
 from services.shared.runtime.roles import Grant, Role, Roles
-
-_AUTHORITY_LIFETIME: Final = timedelta(days=3650)
-_CLOCKS: Final = timedelta(hours=1)
-"""Certificates are valid from this long before their creation, for hosts whose clocks are slow."""
+from services.shared.runtime.values import config_path
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,120 +35,25 @@ class Authority:
     def __init__(self, directory: Path) -> None:
         """Load the authority from a directory; raise `OSError` if there is none."""
         self.directory = directory
-        self._ca = directory / "ca.pem"
-        self._certificate = x509.load_pem_x509_certificate(self._ca.read_bytes())
-        key = load_pem_private_key((directory / "ca.key").read_bytes(), None)
-        assert isinstance(key, ec.EllipticCurvePrivateKey)
-        self._key = key
+        self._signer = Signer.load(directory / "ca.pem", directory / "ca.key")
 
     @classmethod
-    def create(cls, directory: Path, name: str = "primacy") -> Authority:
+    def create(cls, directory: Path) -> Authority:
         """Create an authority, or raise `FileExistsError`: replacing one would invalidate its certificates."""
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        key = ec.generate_private_key(ec.SECP256R1())
-        signed = (
-            _builder(_name(name), _name(name), key.public_key(), _AUTHORITY_LIFETIME)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(_key_usage(is_authority=True), critical=True)
-            .sign(key, hashes.SHA256())
-        )
-        _write_private(directory / "ca.key", _pem(key))
-        (directory / "ca.pem").write_bytes(signed.public_bytes(Encoding.PEM))
+        key = new_key()
+        with create_private(directory / "ca.key") as file:
+            file.write(key_pem(key))
+        (directory / "ca.pem").write_bytes(Signer.root_certificate(key, utc_now()))
         return cls(directory)
 
-    def issue(
-        self,
-        name: str,
-        hosts: Iterable[str] = (),
-        valid_for: timedelta = timedelta(days=365),
-        *,
-        is_server: bool = True,
-    ) -> Certificate:
-        """Sign a certificate for clients, and for servers if asked; an existing one with the same name is replaced.
-
-        Args:
-            name: Common name, to which roles are assigned; also the name of the files.
-            hosts: Host names and addresses of the server.
-            valid_for: Validity from now on.
-            is_server: Clients accept it. That of a person must not impersonate a host of the same name.
-
-        Raises:
-            OSError: The directory cannot be written.
-        """
-        key = ec.generate_private_key(ec.SECP256R1())
-        usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if is_server else [])]
-        names = x509.SubjectAlternativeName([_alternative(host) for host in dict.fromkeys((name, *hosts))])
-        signed = (
-            _builder(_name(name), self._certificate.subject, key.public_key(), valid_for)
-            .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(is_authority=False), critical=True)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
-            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-            .add_extension(names, critical=False)
-            .sign(self._key, hashes.SHA256())
-        )
-        certificate = Certificate(self.directory / f"{name}.pem", self.directory / f"{name}.key", self._ca)
-        _replace(certificate.key, _pem(key))
-        _replace(certificate.cert, signed.public_bytes(Encoding.PEM))
-        return certificate
-
-
-def _replace(path: Path, content: bytes) -> None:
-    """Write a file atomically, because a service may read it at any moment."""
-    new = path.with_suffix(path.suffix + ".new")
-    new.unlink(missing_ok=True)
-    _write_private(new, content)
-    new.replace(path)
-
-
-def _write_private(path: Path, content: bytes) -> None:
-    path.touch(mode=0o600, exist_ok=False)
-    path.write_bytes(content)
-
-
-def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-
-
-def _alternative(name: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ip_address(name))
-    except ValueError:
-        return x509.DNSName(name)
-
-
-def _name(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-
-
-def _builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, valid_for: timedelta
-) -> x509.CertificateBuilder:
-    now = datetime.now(UTC)
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
-        .public_key(key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(min(now, now + valid_for) - _CLOCKS)
-        .not_valid_after(now + valid_for)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
-    )
-
-
-def _key_usage(*, is_authority: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=not is_authority,
-        key_cert_sign=is_authority,
-        crl_sign=is_authority,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        encipher_only=False,
-        decipher_only=False,
-    )
+    def issue(self, name: str, hosts: Iterable[str], valid_for: timedelta, grant: Grant | None = None) -> Certificate:
+        """Write a new key and its certificate, as in `Signer.sign`, in place of those of this name; raise `OSError`."""
+        key = new_key()
+        files = Certificate(self.directory / f"{name}.pem", self.directory / f"{name}.key", self.directory / "ca.pem")
+        replace_file(files.key, key_pem(key))
+        replace_file(files.cert, self._signer.sign(name, key.public_key(), utc_now(), valid_for, hosts, grant))
+        return files
 
 
 ROLES_FILE: Final = "roles.json"
@@ -165,6 +62,18 @@ _NAME: Final = re.compile(r"\w[\w.@-]*", re.ASCII)
 
 DirectoryOption = Annotated[
     Path, typer.Option("--directory", "-d", file_okay=False, callback=Path.absolute, help="Directory of the files.")
+]
+RolesDirectoryOption = Annotated[
+    Path,
+    typer.Option(
+        "--directory",
+        "-d",
+        file_okay=False,
+        callback=Path.absolute,
+        default_factory=lambda: config.parent if (config := config_path(os.environ)) else HERE,
+        show_default=False,
+        help=f"Directory of {ROLES_FILE}. Default: that of primacy.toml on a node, else {HERE}.",
+    ),
 ]
 RoleOption = Annotated[
     str, typer.Option(help="viewer, operator, operator@PATTERN (only for clusters whose alias matches) or admin.")
@@ -203,11 +112,9 @@ def change_roles(directory: Path, change: Callable[[Roles], Roles]) -> Path:
     """Replace the roles file atomically, as services may read it at any time; return its path, or raise `CtlError`."""
     changed = change(read_roles(directory))
     file = directory / ROLES_FILE
-    new = file.with_suffix(".new")
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        new.write_text(changed.as_text(), encoding="utf-8")
-        new.replace(file)
+        replace_file(file, changed.as_text().encode(), 0o644)
     except OSError as error:
         raise unusable(directory, error) from None
     return file

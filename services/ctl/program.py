@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 import typer
 
 from services.ctl.failure import Exit
+from services.shared.runtime.identification import group_names
 from services.shared.runtime.interpreter import PYTHON
 
 
@@ -18,14 +20,23 @@ def run_program(
     *,
     capture: bool = False,
     environment: Mapping[str, str] | None = None,
+    home: Path | None = None,
 ) -> subprocess.CompletedProcess[str]:
-    """Run one of our modules as a program, without a shell, with additional environment variables."""
+    """Run one of our modules as a program, without a shell, with additional environment variables.
+
+    With `home`, it runs in that directory; and if this process is root, as the owner of the directory.
+    """
+    owner = home.stat() if home is not None and os.geteuid() == 0 else None
     return subprocess.run(  # noqa: S603  Our own program.
         (*PYTHON, "-m", module, *arguments),
         check=False,
         text=True,
         stdout=subprocess.PIPE if capture else None,
         env={**os.environ, **(environment or {})},
+        cwd=home,
+        user=None if owner is None else owner.st_uid,
+        group=None if owner is None else owner.st_gid,
+        extra_groups=None if owner is None else group_names(owner.st_uid),
     )
 
 

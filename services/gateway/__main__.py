@@ -16,6 +16,7 @@ from services.gateway.authentication import Authentication
 from services.gateway.clusters import Clusters
 from services.gateway.console.console import Console
 from services.gateway.directory import DirectoryFollower
+from services.gateway.enrollment import Enrollments
 from services.gateway.listener import HttpListener
 from services.gateway.orchestrator.api import OrchestratorApi
 from services.gateway.orchestrator.client import ServiceClient
@@ -29,7 +30,7 @@ from services.shared.runtime.peers import Peers
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.tracing import Tracing
-from services.shared.runtime.values import EXIT_CONFIG
+from services.shared.runtime.values import EXIT_CONFIG, config_path
 
 log = logging.getLogger(__name__)
 
@@ -71,11 +72,16 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
         calls, methods = Calls(channels, tracing.tracer if tracing is not None else None), public_methods()
         orchestrator = OrchestratorApi(ServiceClient(calls, methods), directory)
         console = Console(settings, channels)
-        app = Gateway(settings, authentication, calls, methods, routing, orchestrator, console)
+        enrollments = None
+        if settings.tls_enabled:
+            enrollments = Enrollments(settings, config_path(os.environ), channels["consensus"])
+        app = Gateway(settings, authentication, calls, methods, routing, orchestrator, console, enrollments)
         peers = Peers(Service.GATEWAY, settings, settings.consensus_endpoint, settings.peers)
         stack.push_async_callback(peers.close)
         async with asyncio.TaskGroup() as tasks:
             followers = list(map(tasks.create_task, (directory.run(), clusters.run(), peers.follow(console.set_peers))))
+            if enrollments is not None:
+                followers.append(tasks.create_task(enrollments.keep_certificate()))
             tasks.create_task(listener.serve(app))
             try:
                 yield listener.port

@@ -11,6 +11,7 @@ from typing import Final
 from services.gateway import metrics
 from services.gateway.authentication import Authentication, Unauthenticated, problem_of
 from services.gateway.console.console import FEED, Console
+from services.gateway.enrollment import Enrollments
 from services.gateway.http import (
     JSON,
     LONGEST_BODY,
@@ -31,6 +32,7 @@ from services.gateway.orchestrator.api import PREFIX, OrchestratorApi, acts, err
 from services.gateway.routing import ROUTES, Routing
 from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
+from services.shared.runtime import enrollment
 from services.shared.runtime.authorization import CallerCredentials
 from services.shared.runtime.call_limits import MOST_RUNNING
 from services.shared.runtime.callers import Caller
@@ -55,6 +57,7 @@ class Gateway:
         routing: Routing,
         orchestrator: OrchestratorApi,
         console: Console,
+        enrollments: Enrollments | None,
     ) -> None:
         self._metrics_sources = settings.metrics_sources
         self._hosts = frozenset(host.lower() for host in settings.hosts)
@@ -67,6 +70,7 @@ class Gateway:
         # More calls of one viewer would wait in the service, and those of nodes behind them.
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MOST_RUNNING))
         self._console = console
+        self._enrollments = enrollments
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request, send = Request.of(scope), sliced(send)
@@ -88,6 +92,8 @@ class Gateway:
         if problem:
             log.warning("request.refused", extra={"path": request.path, "problem": problem})
             return _refused(request, 403, problem)
+        if request.path == enrollment.PATH and self._enrollments is not None:  # The body has the credentials.
+            return await self._enrollments.answer(request, scope["state"][CONNECTION].client, receive)
         if page := self._console.page(request):
             return page
         try:

@@ -33,4 +33,4 @@ class Authority:
         if beside:
             shutil.copytree(self._directory, self._directory / beside)
             authority = certificates.Authority(self._directory / beside)
-        return authority.issue(name, ("127.0.0.1",), valid_for)
+        return authority.issue(name, (name, "127.0.0.1"), valid_for)

@@ -23,7 +23,11 @@ class Done:
 
 
 async def primacy(
-    *arguments: str, environment: Mapping[str, str] | None = None, given: str = "", namespace: str = ""
+    *arguments: str,
+    environment: Mapping[str, str] | None = None,
+    given: str = "",
+    namespace: str = "",
+    within_s: float = 30.0,
 ) -> Done:
     """Run `primacy` to its end; `given` is its standard input, `namespace` as of `ForkedProcess`."""
     with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
@@ -37,7 +41,7 @@ async def primacy(
             streams=(source.fileno(), out.fileno(), err.fileno()),
         )
         try:
-            await asyncio.to_thread(process.wait, 30)
+            await asyncio.to_thread(process.wait, within_s)
         finally:
             process.signal(signal.SIGKILL)
         texts = [os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0).decode() for file in (out, err)]

@@ -25,10 +25,20 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.consensus.v1 import registry_pb2 as pb
+from primacy.consensus.v1 import state_pb2
 
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
+from services.consensus.core.errors import ItemUnknown
 from services.consensus.core.state.commands import Origin, PutItem, RemoveItem
-from services.consensus.core.state.registry import FLEET, MAX_DOWNTIME_MS, MESSAGES, Item, cluster_key, instance_key
+from services.consensus.core.state.registry import (
+    FLEET,
+    MAX_DOWNTIME_MS,
+    MESSAGES,
+    Item,
+    Registry,
+    cluster_key,
+    instance_key,
+)
 from services.shared.registry.policy import invalid_fields, values_of
 from services.shared.registry.settings import objection_to
 from services.shared.runtime.errors import InvalidField, parse_all
@@ -98,6 +108,7 @@ KINDS: Final[Mapping[str, Kind]] = {
         Kind("tag", ("instance", "name")),
         Kind("server_key", ("instance",), required=("fingerprint",)),
         Kind("durability_state", ("cluster_id",)),
+        Kind("join_token", ("digest",), duration_ms=DAY_MS // 24, longest_ms=DAY_MS),
         Kind("pool", ("name",)),
         Kind("cluster_name", ("cluster_id",), required=("alias",), check=_check_cluster_name),
         Kind("policy", ("scope",), reason_required=True, check=_check_policy),
@@ -158,6 +169,20 @@ def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
     """Return the command of a request that deletes an item, or raise `InvalidField`."""
     parts = parse_all(origin=lambda: _origin(request), item=lambda: item_from_request(kind, request, kind.key))
     return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), getattr(request, "maintenance_id", 0))
+
+
+def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, registry: Registry) -> PutItem:
+    """Return the command that binds a join token to a key, or raise `InvalidField` or `ItemUnknown`."""
+    stored = registry.get("join_token", request.digest)
+    if stored is None:
+        raise ItemUnknown("join_token", "this secret")
+    token = pb.JoinToken.FromString(stored.data)
+    token.key_id = text_from_request(request.key_id, "key_id")
+    origin, data = (
+        Origin(uuid_from_request(request.request_id, "request_id"), stored.owner),
+        token.SerializeToString(deterministic=True),
+    )
+    return PutItem(origin, stored.kind, stored.key, data, stored.begin_ms, stored.end_ms)
 
 
 def filter_from_request(request: Any) -> Callable[[Item], bool]:

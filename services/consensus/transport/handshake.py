@@ -2,8 +2,8 @@
 
 Both sides send a hello. A caller outside this member's configuration is accepted only if it has a newer configuration:
 it may be the leader of a group behind which this member lags (E7). With TLS, it also needs the certificate of a known
-member or a name from the settings, because any program could claim to have a newer configuration. A caller that a
-committed configuration has removed gets `Removed` as an answer (M7).
+member, one that was issued for a node, or a name from the settings, because any program could claim to have a newer
+configuration. A caller that a committed configuration has removed gets `Removed` as an answer (M7).
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ from primacy.consensus.v1 import raft_pb2 as pb
 from services.consensus.core.raft.model import NO_MEMBERS, Configuration, RaftMember
 from services.consensus.core.state.group import FIRST_GROUP_VERSION
 from services.shared.runtime.errors import DomainError
+from services.shared.runtime.roles import Grant, Role
 
 PROTOCOL: Final = 1
+_NODE_URI: Final = Grant(Role.NODE).uri
 
 
 @dataclass
@@ -182,7 +184,7 @@ class Handshake:
                 raise PeerRefused(f"the certificate does not belong to member {member.name}")
             return
         known = self._view().names
-        listed = any(fnmatchcase(name, pattern) for name in names for pattern in self._peer_names)
+        listed = any(fnmatchcase(name, pattern) for name in names for pattern in (*self._peer_names, _NODE_URI))
         if not listed and (known or self._peer_names) and not known & names:
             raise PeerRefused(
                 f"the certificate of member {hello.member_id} does not belong to a known member; if it was added "

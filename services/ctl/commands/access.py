@@ -11,9 +11,8 @@ from primacy.consensus.v1 import audit_pb2 as pb
 
 from services.ctl.arguments import parse_seconds
 from services.ctl.certificates import (
-    HERE,
-    DirectoryOption,
     RoleOption,
+    RolesDirectoryOption,
     change_roles,
     check_name,
     parse_grant,
@@ -80,9 +79,9 @@ NameArgument = Annotated[str, typer.Argument(help="Name of a person or a program
 @app.command()
 def create(
     name: NameArgument,
+    directory: RolesDirectoryOption,
     role: RoleOption = "viewer",
     expires: Annotated[str, typer.Option(metavar="DURATION", help="How long it is valid.")] = "365d",
-    directory: DirectoryOption = HERE,
     output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Create a token, and show it once: the roles file stores only its hash. Replaces a token of the same name."""
@@ -100,14 +99,14 @@ def create(
     lines = [
         line(good("Created"), f" a token with the role {grant}, until {until:%Y-%m-%d}; settings for `primacy`:"),
         line(f"  PRIMACY_CTL_TOKEN={secret}"),
-        line(f"services need ROLES_FILE={file}"),
+        line(f"It is valid on the nodes that have this version of {file}."),
     ]
     value = {"name": name, "token": secret, "role": str(grant), "expires": until.isoformat(), "roles_file": str(file)}
     show(output, lines, value)
 
 
 @app.command("list")
-def list_tokens(directory: DirectoryOption = HERE, output: OutputOption = OutputFormat.TEXT) -> None:
+def list_tokens(directory: RolesDirectoryOption, output: OutputOption = OutputFormat.TEXT) -> None:
     """List the names of tokens with their roles; the tokens themselves are not stored."""
     roles = read_roles(directory)
     for name, token in sorted(roles.tokens.items()):
@@ -119,7 +118,7 @@ def list_tokens(directory: DirectoryOption = HERE, output: OutputOption = Output
 
 
 @app.command()
-def revoke(name: NameArgument, directory: DirectoryOption = HERE, output: OutputOption = OutputFormat.TEXT) -> None:
+def revoke(name: NameArgument, directory: RolesDirectoryOption, output: OutputOption = OutputFormat.TEXT) -> None:
     """Revoke a token; services refuse it within a second."""
 
     def remove(roles: Roles) -> Roles:

@@ -15,6 +15,7 @@ from services.ctl.certificates import (
     Certificate,
     DirectoryOption,
     RoleOption,
+    RolesDirectoryOption,
     change_roles,
     check_name,
     parse_grant,
@@ -28,7 +29,7 @@ from services.ctl.text import good, line, strong
 from services.shared.runtime.roles import Grant, Role, typed
 from services.shared.runtime.values import ALL_SERVICES
 
-app = typer.Typer(help="Issue certificates for nodes and users, and assign roles.", no_args_is_help=True)
+app = typer.Typer(help="Revoke certificates, or sign them with an authority that is on no node.", no_args_is_help=True)
 
 _NODE: Final = Grant(Role.NODE)
 DaysOption = Annotated[int, typer.Option(min=1, max=3650, help="Validity of the certificate.")]
@@ -61,7 +62,7 @@ def node(
     output: OutputOption = OutputFormat.TEXT,
 ) -> None:
     """Sign a certificate for the services of a node, or renew it."""
-    issued = _issue(directory, name, (*(host or ()), "localhost", "127.0.0.1"), days, _NODE)
+    issued = _issue(directory, name, (name, *(host or ()), "localhost", "127.0.0.1"), days, _NODE)
     variables = ["TLS_CERT_FILE", "TLS_KEY_FILE", "TLS_CA_FILE", "ROLES_FILE"]
     files = [issued.cert, issued.key, issued.ca, directory / ROLES_FILE]
     settings = [line(f"  {ALL_SERVICES}{setting}={file}") for setting, file in zip(variables, files, strict=True)]
@@ -91,10 +92,10 @@ def user(
 @app.command()
 def revoke(
     name: Annotated[str, typer.Argument(help="Name of a certificate.")],
-    directory: DirectoryOption = HERE,
+    directory: RolesDirectoryOption,
     output: OutputOption = OutputFormat.TEXT,
 ) -> None:
-    """Refuse all certificates of this name; the services apply it within a second."""
+    """Refuse all certificates of this name; run it on each node, whose services apply it within a second."""
     check_name(name)
     file = change_roles(directory, lambda roles: roles.granting(name, Grant(Role.REVOKED)))
     show(output, [line(good("revoked"), f" {name} in {file}")], {"name": name, "roles_file": str(file)})
@@ -105,7 +106,7 @@ def _issue(directory: Path, name: str, hosts: tuple[str, ...], days: int, grant:
     if read_roles(directory).role_of([typed(name)]) is Role.REVOKED:
         raise CtlError(f"{name} was revoked, and its old certificate would work again: take another name", Exit.REFUSED)
     try:
-        certificate = Authority(directory).issue(name, hosts, timedelta(days=days), is_server=grant.role is Role.NODE)
+        certificate = Authority(directory).issue(name, hosts, timedelta(days=days), grant if hosts else None)
     except FileNotFoundError:
         raise CtlError(f"{directory} has no authority: run `primacy certs init` first", Exit.NOT_FOUND) from None
     except OSError as error:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.dialect import account as quoted_account
 
 
@@ -106,3 +106,24 @@ def has_role(grants: Sequence[str]) -> bool:
 def grant_statement(privileges: Sequence[str], account: str) -> str:
     """Return the statement that grants privileges to an account, given as `CURRENT_USER()` returns it."""
     return f"GRANT {', '.join(privileges)} ON *.* TO {quoted_account(account)}"
+
+
+def accounts_script(reader: tuple[str, str], recovery: tuple[str, str]) -> str:
+    """Return the SQL that creates both accounts on MySQL 8.0 or later, or on MariaDB.
+
+    Args:
+        reader: Discovery's account as `user@host`, and its password.
+        recovery: The same for recovery.
+
+    Raises:
+        ValueError: A name or a password cannot be quoted.
+    """
+    # MariaDB skips comments with a version of MySQL from 5.7 on, and MySQL skips those with an `M`.
+    flavors = {"/*!80000": Dialect.of_session("8.0.33"), "/*M!100500": Dialect.of_session("10.11.0-MariaDB")}
+    statements = []
+    for (account, password), tasks in ((reader, READER_TASKS), (recovery, RECOVERY_TASKS)):
+        statements.append(f"CREATE USER {quoted_account(account)} IDENTIFIED BY {literal(password)}")
+        for comment, dialect in flavors.items():
+            statements.append(f"{comment} {grant_statement(required_privileges(tasks, dialect), account)} */")
+    statements.append(f"/*!80000 GRANT INSERT ON mysql.plugin TO {quoted_account(recovery[0])} */")
+    return "".join(f"{statement};\n" for statement in statements)

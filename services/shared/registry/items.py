@@ -98,7 +98,7 @@ class Registry:
         for item, stays in (*((item, False) for item in message.removed), *((item, True) for item in message.changed)):
             kind = item.WhichOneof("item")
             if kind is None or kind not in _PLACES:
-                continue  # The key of a server, or a kind that a later version added.
+                continue  # The key of a server, a join token, or a kind that a later version added.
             (name, key_of), value = _PLACES[kind], getattr(item, kind)
             table = tables.setdefault(name, dict(getattr(before, name)))
             table.pop(key_of(value), None)

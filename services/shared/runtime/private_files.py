@@ -1,4 +1,4 @@
-"""Files with application data: readable only by their owner, synced to disk, and never overwritten."""
+"""Files with secrets or application data: not readable by other users, and synced to disk."""
 
 from __future__ import annotations
 
@@ -18,6 +18,28 @@ def create_private(path: Path) -> Iterator[IO[bytes]]:
         yield file
         file.flush()
         os.fsync(file)
+
+
+def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
+    """Write a file atomically, because a service may read it at any moment; raise `OSError`.
+
+    If root writes it, the file gets the owner and group of its directory, so that the services can read it.
+    """
+    descriptor, partial = tempfile.mkstemp(".partial", f".{path.name}.", path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            if os.geteuid() == 0:
+                directory = path.parent.stat()
+                os.fchown(descriptor, directory.st_uid, directory.st_gid)
+            os.fchmod(descriptor, mode)
+            file.write(content)
+            file.flush()
+            os.fsync(file)
+        Path(partial).replace(path)
+    except BaseException:
+        Path(partial).unlink(missing_ok=True)
+        raise
+    _sync(path.parent)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""What a caller may do: a role for each method, and the roles that a file gives to callers; pure."""
+"""What a caller may do: a role for each method, and the roles that certificates and a file give to callers; pure."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ import hashlib
 import hmac
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Any, Final, Self
+from urllib.parse import quote, unquote
 
 from services.shared.runtime.errors import DomainError
 
@@ -89,7 +91,9 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
     "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
-    "primacy.consensus.v1.StateService": {_N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords"},
+    "primacy.consensus.v1.StateService": {
+        _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken RedeemJoinToken"
+    },
     "primacy.consensus.v1.JournalService": {
         _V: "GetRecord ListRecords WatchRecords",
         _O: "AcknowledgeRecoveries",
@@ -111,6 +115,7 @@ REQUIRED: Final[Mapping[str, Role]] = {
 _KINDS: Final = ("cert:", "unix:", "group:", "token:", "user:")
 """Kinds of names: a certificate, a Unix user of this host, a group of that user, a bearer token, or a person whom a
 trusted HTTP proxy authenticated."""
+_ROLE_URI: Final = "primacy:role:"
 _TOKENS: Final = "tokens"
 _SHA256: Final = re.compile("[0-9a-f]{64}")
 _OF_TOKEN: Final = {"sha256", "expires"}
@@ -138,8 +143,22 @@ class Grant:
             raise ValueError(f"{text!r}: only operators are limited to clusters, such as operator@shop*")
         return cls(Role[name.upper()], clusters)
 
+    @property
+    def uri(self) -> str:
+        """The alternative name with which a certificate carries this grant, such as `primacy:role:admin`."""
+        return _ROLE_URI + quote(str(self), safe="@*")
+
     def __str__(self) -> str:
         return f"{self.role.word}@{self.clusters}" if self.clusters else self.role.word
+
+
+def _carried(names: Iterable[str]) -> Iterator[Grant]:
+    """Yield the grants among the names of a certificate."""
+    prefix = typed(_ROLE_URI)
+    for name in names:
+        if name.startswith(prefix):
+            with suppress(ValueError):  # A role of a later version.
+                yield Grant.parse(unquote(name.removeprefix(prefix)))
 
 
 TOKEN_PREFIX: Final = "primacy_"  # noqa: S105  # It is no secret.
@@ -237,11 +256,12 @@ class Roles:
 
     def _held(self, names: Iterable[str]) -> list[Grant]:
         known = tuple(names)
-        return [
+        listed = (
             grant
             for grant, patterns in self.grants.items()
             if any(fnmatchcase(name, typed(pattern)) for pattern in patterns for name in known)
-        ]
+        )
+        return [*listed, *_carried(known)]
 
     def holder_of(self, secret: str, now: datetime) -> str:
         """Return the name of a bearer token, `token:ci`; raise `TokenRefused` if it is unknown or has expired."""

@@ -10,7 +10,7 @@ import pytest
 from services.recovery.core.health.accounts import ReplicationUser, select_replication_users
 from services.recovery.execute.settings import ExecutorSettings
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.mysql.privileges import RECOVERY_TASKS, missing_privileges
+from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, accounts_script, missing_privileges
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
@@ -63,3 +63,16 @@ async def test_changes_of_accounts_show_while_replication_runs(flavor: Flavor) -
         assert missing() == ("RELOAD",)
         await server.execute(f"SET DEFAULT ROLE dba {'TO' if flavor is Flavor.MYSQL else 'FOR'} {account.user}")
         assert not missing()
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_one_script_creates_both_accounts_on_each_flavor(lab: Lab, flavor: Flavor) -> None:
+    server = (await lab.deploy("p", flavor=flavor)).primary
+    await server.execute(*accounts_script(("reads@127.%", "it's"), ("changes@127.%", "it's")).split(";\n")[:-1])
+    for user, tasks in (("reads", READER_TASKS), ("changes", RECOVERY_TASKS)):
+        key = InstanceKey(server.host, server.port)
+        with ExecutorSettings(ConnectionSettings(user, "it's", read_timeout=TIMEOUT)).session(key) as session:
+            grants = [str(grant) for row in session.query("SHOW GRANTS", within=TIMEOUT)[0] for grant in row.values()]
+            assert not missing_privileges(grants, tasks, session.dialect)
+            assert bool(missing_privileges(grants, RECOVERY_TASKS, session.dialect)) == (user == "reads")

@@ -152,6 +152,15 @@ def _other_key_pinned(pin: Item, pins: Mapping[str, Item]) -> DomainError | None
     return None
 
 
+def _token_spent(token: Item, tokens: Mapping[str, Item]) -> DomainError | None:
+    stored = tokens.get(token.key)
+    if stored is None:
+        return ItemUnknown(token.kind, token.key) if token.value.key_id else None
+    if stored.value.key_id not in ("", token.value.key_id):
+        return Contradiction("key_id", "is not the one for which the token was redeemed")
+    return None
+
+
 def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | None:
     """Check a policy by itself, and each combination of a narrower policy with the policy of the fleet."""
     if problem := _problem(policy.value):
@@ -196,6 +205,7 @@ RULES: Final[Mapping[str, Rule]] = {
     "cluster_name": _alias_taken,
     "policy": _contradiction,
     "server_key": _other_key_pinned,
+    "join_token": _token_spent,
 }
 """Rules by kind; most kinds need none."""
 

@@ -29,7 +29,9 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
     forms = [(method.kind.name, method.lists, method.removes) for method in ITEM_METHODS.values()]
     of_nodes = [("server_key", False, False), ("durability_state", False, False)]  # In `StateService`.
     assert sorted(forms + of_nodes) == sorted(
-        (kind, *form) for kind in KINDS for form in ((False, False), (False, True), (True, False))
+        (kind, *form)
+        for kind in KINDS.keys() - {"join_token"}  # Only nodes use them, through `StateService`.
+        for form in ((False, False), (False, True), (True, False))
     )
 
 

@@ -1,0 +1,500 @@
+"""`primacy init`, `join`, `invite` and `login`: set up nodes, and admit users."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import socket
+import subprocess
+import sys
+import time
+import uuid
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from cryptography import x509
+from primacy.consensus.v1 import consensus_pb2, registry_pb2, state_pb2, state_pb2_grpc
+
+from services.ctl.arguments import parse_endpoint, parse_span
+from services.ctl.certificates import RoleOption, check_name, parse_grant
+from services.ctl.client import GET_STATUS, GROUP, Api, Suite, leader_first, members
+from services.ctl.commands.status import node_status
+from services.ctl.enrollment import enroll
+from services.ctl.failure import CtlError, Exit
+from services.ctl.health_check import NOT_SERVING, SERVING
+from services.ctl.node_files import FIRST_MEMBER_ID, NodeFiles, NodeIdentity, short_address
+from services.ctl.nodes import NodeAddress, Service
+from services.ctl.output import OutputFormat
+from services.ctl.render import Renderer
+from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, requester, show
+from services.ctl.settings import CtlSettings
+from services.ctl.text import Line, good, line, strong, time_text
+from services.shared.runtime.certificates import NodeKeys, names_in, private_key
+from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
+from services.shared.runtime.private_files import replace_file
+from services.shared.runtime.roles import Grant, Role, Roles, typed
+from services.shared.runtime.settings import load_settings
+from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE
+
+_STATE: Final = Api(Service.CONSENSUS, state_pb2_grpc.StateServiceStub)
+_TARGET: Final = "primacy.target"
+_CALL_S: Final = 15.0
+_START_S: Final = 180.0
+_POLL_S: Final = 0.5
+_SILENT: Final = timedelta(seconds=3)
+"""A member without contact to its leader for this long can be replaced."""
+_TOKEN_LIFETIME: Final = "1h"  # noqa: S105  It is no token.
+
+NodeArgument = Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="Any node of the group.")]
+TokenOption = Annotated[str, typer.Option(help="From `primacy init` or `primacy invite`; - reads standard input.")]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions(OptionGroup):
+    """The options that `init` and `join` have in common."""
+
+    site: str
+    name: str
+    address: str
+    hosts: Sequence[str]
+    data_dir: Path | None
+    start: bool
+    output: OutputFormat
+
+    @classmethod
+    def of(
+        cls,
+        site: Annotated[str, typer.Option(help="Data centre of this node.")],
+        name: Annotated[str, typer.Option(help="Name of this node. Default: the host name, up to its first dot.")] = "",
+        address: Annotated[
+            str,
+            typer.Option(
+                metavar="HOST[:PORT]",
+                help="Where others reach this node, with the first of its six ports. Default: its address on the "
+                "route to the first seed, or to the node that it joins.",
+            ),
+        ] = "",
+        host: Annotated[
+            list[str] | None, typer.Option(help="A further name or address for its certificate; repeatable.")
+        ] = None,
+        data_dir: Annotated[Path | None, typer.Option(help="Data directory. Default: /var/lib/primacy.")] = None,
+        start: Annotated[bool, typer.Option(help=f"Enable and start {_TARGET}, if it is installed.")] = True,
+        output: OutputOption = OutputFormat.TEXT,
+    ) -> NodeOptions:
+        return cls(site, name, address, host or (), data_dir, start, output)
+
+    def identity(self, files: NodeFiles, neighbour: str) -> NodeIdentity:
+        """Return the node that options and file describe, or raise `CtlError`; `neighbour` is a host that it calls."""
+        name = self.name or files.config.get("node") or socket.gethostname().partition(".")[0]
+        check_name(name)
+        address = self.address or files.config.get("address")
+        node = _parse_node(address) if address else NodeAddress(_local_address(neighbour))
+        return NodeIdentity(str(name), self.site, node, self.hosts)
+
+    def progress(self, text: str) -> None:
+        if self.output is OutputFormat.TEXT:
+            Renderer().print([line(text)])
+
+
+@command()
+def init(
+    options: NodeOptions,
+    seed: Annotated[list[str], typer.Option(metavar="HOST:PORT,...", help="MySQL servers to monitor; repeatable.")],
+    account_host: Annotated[
+        str, typer.Option(metavar="PATTERN", help="Hosts from which the MySQL accounts may log in, such as 10.%.")
+    ] = "%",
+) -> None:
+    """Set up the first node of a new group.
+
+    Writes /etc/primacy/primacy.toml, certificates, passwords and the SQL for two MySQL accounts, starts the node, and
+    prints the commands for two further nodes. What primacy.toml already contains is kept, such as the certificates of
+    your own PKI. When it is repeated, it completes what is missing, and prints new tokens.
+    """
+    seeds = [parse_endpoint(part) for text in seed for part in text.split(",")]
+    with _file_errors():
+        files = NodeFiles.of(options.data_dir)
+        node = options.identity(files, _parse_node(seeds[0]).host)
+        if not files.member_id:
+            _found_group(files, node, seeds, account_host)
+            options.progress(f"Wrote {files.config_file}, and the certificates and passwords of a new group.")
+            files = NodeFiles.of(files.data_dir)
+        if files.member_id != FIRST_MEMBER_ID:
+            raise CtlError(f"this node has joined a group; see {files.config_file}", Exit.REFUSED)
+        if not files.has_store:
+            raise CtlError(
+                f"this node has founded a group, but {files.data_dir} has no store. Use `primacy join` with "
+                f"--replace {node.name}; or, for a new group, remove {files.config_file}",
+                Exit.REFUSED,
+            )
+        _require_unchanged(files, node)
+
+    async def start_and_invite() -> list[str]:
+        async with _suite(files.config_file, node.address) as suite:
+            if not await _start(suite, node, options):
+                return []
+            return [(await _invite(suite, "", "", _TOKEN_LIFETIME))[0] for _ in range(2)]
+
+    tokens = asyncio.run(start_and_invite())
+    lines = [
+        line(strong(node.name), good(" is serving"), f" at {node.address_text}.") if tokens else _not_started(node),
+        line(""),
+        line("Create the MySQL accounts on the primary of each cluster:"),
+        line(f"  mysql --host PRIMARY --user root --password < {files.accounts_file}"),
+        line(""),
+        line("Add two nodes within an hour, each with one of these commands:")
+        if tokens
+        else line("When it runs, `primacy invite` prints the command for a further node."),
+        *(line(f"  {_join_command(node.address_text, token)}") for token in tokens),
+    ]
+    show(
+        options.output,
+        lines,
+        {**_value(files, node, bool(tokens)), "accounts_file": str(files.accounts_file), "tokens": tokens},
+    )
+
+
+def _found_group(files: NodeFiles, node: NodeIdentity, seeds: Sequence[str], account_host: str) -> None:
+    """Write all files of the first node. The store is created here, so that no service ever founds a second group."""
+    if not files.has_store:
+        files.create_directories()
+        files.prepare_first(node, seeds, account_host)
+    elif files.pending_member_id != FIRST_MEMBER_ID:
+        raise _store_in_the_way(files)
+    files.create_store()
+    files.activate()
+
+
+@command()
+def join(
+    group: NodeArgument,
+    token: TokenOption,
+    options: NodeOptions,
+    replace: Annotated[
+        str, typer.Option(metavar="NAME", help="Remove this lost node from the group; its name can be used again.")
+    ] = "",
+) -> None:
+    """Add this host to a group, as a further node or in place of a lost one.
+
+    Gets a certificate, the configuration and the MySQL passwords from the group, starts the node, and waits until it
+    has caught up and votes. When it is repeated, it completes what is missing.
+    """
+    inviter, invitation = _parse_node(group), _parse_token(token, "join")
+    with _file_errors():
+        files = NodeFiles.of(options.data_dir)
+        node = options.identity(files, inviter.host)
+        if files.member_id and files.member_id == files.joining_id():
+            _require_unchanged(files, node)
+        elif files.has_store:
+            raise _store_in_the_way(files)
+        else:
+            if files.member_id and _has_target():
+                _systemctl("stop")  # With the new certificate, the services would create a store for the old id.
+            files.create_directories()
+            files.prepare_further(node, *enroll(inviter, invitation, private_key(files.keys.signer_key)))
+            options.progress(f"Received a certificate, the configuration and the passwords from {inviter.host}.")
+            asyncio.run(_add_member(files, node, inviter, replace, options))
+            files.activate()
+
+    async def start() -> tuple[bool, Sequence[consensus_pb2.Member]]:
+        async with _suite(files.config_file, inviter, node.address) as suite:
+            if all(member.member_id != files.joining_id() for member in (await _leader_status(suite)).members):
+                raise CtlError(f"{node.name} is not a member of this group any more. {_empty(files)}", Exit.REFUSED)
+            return await _start(suite, node, options), (await _leader_status(suite)).members
+
+    serving, group_members = asyncio.run(start())
+    voters = sorted(member.name for member in group_members if member.kind == consensus_pb2.MEMBER_KIND_VOTER)
+    lines = [line(strong(node.name), good(" is serving"), f" at {node.address_text}. Voters: {', '.join(voters)}.")]
+    if len(voters) == 2:
+        lines.append(line("Add a third node: two cannot continue if either is lost."))
+    show(options.output, lines if serving else [_not_started(node)], {**_value(files, node, serving), "voters": voters})
+
+
+async def _add_member(
+    files: NodeFiles, node: NodeIdentity, inviter: NodeAddress, replaced_name: str, options: NodeOptions
+) -> None:
+    """Add the node as a learner, which the leader promotes when it has caught up."""
+    member = consensus_pb2.Member(
+        member_id=files.joining_id(),
+        name=node.name,
+        site=node.site,
+        raft_endpoint=node.address.raft_endpoint,
+        api_endpoint=node.address.endpoint(Service.CONSENSUS),
+        recovery_endpoint=node.address.endpoint(Service.RECOVERY),
+    )
+    async with _suite(files.pending_file, inviter) as suite:
+        if replaced := member_to_replace((await _leader_status(suite)).peers, member, replaced_name):
+            removal = consensus_pb2.RemoveMemberRequest(member_id=replaced.member_id)
+            await suite.leader(GROUP.call(lambda stub: stub.RemoveMember, removal))
+            options.progress(f"Removed {replaced.name} from the group.")
+        addition = consensus_pb2.AddMemberRequest(member=member, auto_promote=True)
+        await suite.leader(GROUP.call(lambda stub: stub.AddMember, addition))
+    options.progress(f"Added {node.name} as a learner.")
+
+
+def member_to_replace(
+    peers: Sequence[consensus_pb2.PeerStatus], new: consensus_pb2.Member, name: str
+) -> consensus_pb2.Member | None:
+    """Return the member to remove before a new one is added, None = none; raise `CtlError` if it cannot be added.
+
+    Args:
+        peers: All members, as the leader reports them.
+        name: The node that the operator has declared lost; empty = none.
+    """
+    others = {peer.member.name: peer for peer in peers if peer.member.member_id != new.member_id}
+    lost = [other for other, peer in others.items() if _is_lost(peer)]
+    if name in others and name not in lost:
+        raise CtlError(f"{name} is in contact with the leader; stop it before you replace it", Exit.REFUSED)
+    # Without a lost member, an earlier run of the command has removed it.
+    if name and name not in others and lost and len(others) == len(peers):
+        raise CtlError(f"no node is named {name}; these are not in contact: {', '.join(lost)}", Exit.NOT_FOUND)
+    for other, peer in others.items():
+        if other != name and (other == new.name or peer.member.api_endpoint == new.api_endpoint):
+            taken = "name" if other == new.name else "address"
+            remedy = f"if it is lost, add --replace {other}" if other in lost else f"take another --{taken}"
+            raise CtlError(f"the node {other} has the same {taken}; {remedy}", Exit.REFUSED)
+    return others[name].member if name in others else None
+
+
+def _is_lost(peer: consensus_pb2.PeerStatus) -> bool:
+    return peer.quarantined or not peer.HasField("last_contact") or peer.last_contact.ToTimedelta() > _SILENT
+
+
+@command()
+async def invite(
+    session: CommandSession,
+    user: Annotated[str, typer.Option(metavar="NAME", help="Admit this person or program instead of a node.")] = "",
+    role: RoleOption = "viewer",
+    expires: Annotated[
+        str, typer.Option(metavar="DURATION", help="How long the token is valid; at most 24h.")
+    ] = _TOKEN_LIFETIME,
+) -> None:
+    """Print the command that adds a node, or that gives a user a certificate.
+
+    Run it as root on any node. Its token works once. Whoever has the token for a node can get the MySQL passwords.
+    """
+    settings = session.suite.settings
+    if settings is None or not settings.tls_enabled or settings.roles_file is None:
+        raise CtlError("run this as root on a node that `primacy init` or `primacy join` has set up", Exit.REFUSED)
+    grant = parse_grant(role)
+    if user:
+        _check_user(user, grant, settings, await session.suite.first(GET_STATUS))
+    token, stored = await _invite(session.suite, user, str(grant) if user else "", expires)
+    address = short_address(settings.address)
+    text = f"primacy login {address} --token {token}" if user else _join_command(address, token)
+    heading = f"Run this {f'as {user}' if user else 'on the new node'}, before {time_text(stored.expire_time)}:"
+    value = {"token": token, "address": address, "expires": stored.expire_time.ToJsonString()}
+    session.show(lambda: [line(heading), line(f"  {text}")], value)
+
+
+def _check_user(user: str, grant: Grant, settings: CtlSettings, group: consensus_pb2.GetStatusResponse) -> None:
+    """Raise `CtlError` unless a certificate with this name would have exactly the given role."""
+    check_name(user)
+    assert settings.roles_file is not None
+    if NodeKeys.of(settings.tls_files[2]) is None:
+        raise CtlError("this group has certificates of another PKI, which must also sign those of users", Exit.REFUSED)
+    if any(member.name == user for member in group.members):
+        raise CtlError(f"{user} is the name of a node: take another one", Exit.REFUSED)
+    listed = Roles.parse(settings.roles_file.read_text(encoding="utf-8")).role_of([typed(user)])
+    if listed is Role.REVOKED or listed > grant.role:
+        raise CtlError(f"{settings.roles_file} lists {user} as {listed.word}: take another name", Exit.REFUSED)
+
+
+async def _invite(suite: Suite, user: str, role: str, expires: str) -> tuple[str, registry_pb2.JoinToken]:
+    """Return a new token, and the group's record of it."""
+    assert suite.settings is not None
+    invitation = Invitation("login" if user else "join", authority_pin(suite.settings.tls_files[0].read_bytes()))
+    request = state_pb2.CreateJoinTokenRequest(
+        request_id=str(uuid.uuid4()),
+        owner=requester(),
+        digest=secret_digest(invitation.secret),
+        user=user,
+        role=role,
+        expire_after=parse_span(expires),
+    )
+    return invitation.token, (await suite.leader(_STATE.call(lambda stub: stub.CreateJoinToken, request))).join_token
+
+
+def login(
+    group: NodeArgument,
+    token: TokenOption,
+    directory: Annotated[
+        Path, typer.Option("--directory", "-d", file_okay=False, help="Directory for the key and the certificate.")
+    ] = Path("~/.config/primacy"),
+    output: OutputOption = OutputFormat.TEXT,
+) -> None:
+    """Get a certificate for this machine, with a token of `primacy invite --user`.
+
+    The key is created here. The certificate is valid for a year; a new token renews it.
+    """
+    node, invitation, directory = _parse_node(group), _parse_token(token, "login"), directory.expanduser().absolute()
+    files = {"cert_file": directory / "user.pem", "key_file": directory / "user.key", "ca_file": directory / "ca.pem"}
+    with _file_errors():
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        authority, enrollment = enroll(node, invitation, private_key(files["key_file"]))
+        name = names_in(x509.load_pem_x509_certificate(enrollment.certificate))[0]
+        replace_file(files["ca_file"], authority)
+        replace_file(files["cert_file"], enrollment.certificate)
+        variables = {f"PRIMACY_CTL_TLS_{key.upper()}": str(file) for key, file in files.items()}
+        os.environ.update(variables)
+
+        async def nodes() -> Sequence[NodeAddress]:
+            async with Suite((node,), _CALL_S, load_settings(CtlSettings, os.environ)) as suite:
+                return members(await suite.first(GET_STATUS))
+
+        variables["PRIMACY_NODES"] = ",".join(map(str, asyncio.run(nodes())))
+        profile = directory / "env"
+        replace_file(
+            profile, "".join(f"export {key}={shlex.quote(text)}\n" for key, text in variables.items()).encode()
+        )
+    lines = [
+        line(
+            good("Received"), " a certificate for ", strong(name), ". To use it, add this line to your shell's profile:"
+        ),
+        line(f"  . {shlex.quote(str(profile))}"),
+    ]
+    show(output, lines, {"name": name, "variables": variables})
+
+
+async def _start(suite: Suite, node: NodeIdentity, options: NodeOptions) -> bool:
+    """Start the node if that is possible and wanted; if it runs, wait until it votes and serves, and return True."""
+    if options.start and _has_target():
+        await asyncio.to_thread(_systemctl, "enable", "--now")
+    elif (await suite.every(GET_STATUS, (node.address,)))[0].value is None:
+        return False
+    deadline, reported = time.monotonic() + _START_S, ""
+    while True:
+        status = await node_status(suite, node.address)
+        # Discovery is not serving while all servers refuse its account, which is created after `init`.
+        waiting = ", ".join(
+            service
+            for service, health in status.health.items()
+            if health != SERVING and (service, health) != ("discovery", NOT_SERVING)
+        )
+        if status.group is not None and status.group.quarantine:
+            raise CtlError(f"the store of {node.name} cannot be trusted: {status.group.quarantine}", Exit.REFUSED)
+        if not waiting and status.group is not None and _votes(status.group):
+            return True
+        waiting = waiting or "the promotion to a voter"
+        if time.monotonic() >= deadline:
+            raise CtlError(
+                f"{node.name} is still waiting for {waiting}. Check that the nodes reach the six ports from "
+                f"{node.address} and `journalctl --unit 'primacy@*'`, then repeat the command",
+                Exit.UNAVAILABLE,
+            )
+        if waiting != reported:
+            options.progress(f"Waiting for {waiting}.")
+            reported = waiting
+        await asyncio.sleep(_POLL_S)
+
+
+def _votes(status: consensus_pb2.GetStatusResponse) -> bool:
+    own_id = status.member.member_id
+    return any(
+        member.member_id == own_id and member.kind == consensus_pb2.MEMBER_KIND_VOTER for member in status.members
+    )
+
+
+async def _leader_status(suite: Suite) -> consensus_pb2.GetStatusResponse:
+    """Return the status of the leader, the only member that is in contact with all others; or raise `CtlError`."""
+    deadline = time.monotonic() + _CALL_S
+    while time.monotonic() < deadline:
+        status = await suite.first(GET_STATUS, await leader_first(suite) or suite.nodes)
+        if status.role == consensus_pb2.ROLE_LEADER:
+            return status
+        await asyncio.sleep(_POLL_S)
+    raise CtlError("the group has no leader; see `primacy consensus status` on one of its nodes", Exit.UNAVAILABLE)
+
+
+def _suite(config_file: Path, *nodes: NodeAddress) -> Suite:
+    """Return a client with the certificate of a node's configuration."""
+    return Suite(nodes, _CALL_S, load_settings(CtlSettings, {**os.environ, CONFIG_VARIABLE: str(config_file)}))
+
+
+def _has_target() -> bool:
+    """Return whether systemd runs here with the units of the package, and they read this command's configuration."""
+    if not Path("/run/systemd/system").is_dir() or Path(os.environ.get(CONFIG_VARIABLE) or CONFIG_FILE) != CONFIG_FILE:
+        return False
+    return subprocess.run(("systemctl", "cat", _TARGET), check=False, capture_output=True).returncode == 0  # noqa: S603, S607
+
+
+def _systemctl(*arguments: str) -> None:
+    done = subprocess.run(("systemctl", *arguments, _TARGET), check=False, capture_output=True, text=True)  # noqa: S603, S607
+    if done.returncode:
+        raise CtlError(f"systemctl {' '.join(arguments)} {_TARGET}: {done.stderr.strip()}", Exit.REFUSED)
+
+
+def _require_unchanged(files: NodeFiles, node: NodeIdentity) -> None:
+    """Raise `CtlError` if the options describe another node than the file: the group has the values of the file."""
+    for key, value in (("node", node.name), ("site", node.site), ("address", node.address_text)):
+        if files.config.get(key) != value:
+            problem = f"this node is set up with {key} = {files.config.get(key)}, not {value}; see {files.config_file}"
+            raise CtlError(problem, Exit.REFUSED)
+
+
+def _store_in_the_way(files: NodeFiles) -> CtlError:
+    return CtlError(
+        f"{files.data_dir} has the store of a member, which is never overwritten. {_empty(files)}", Exit.REFUSED
+    )
+
+
+def _empty(files: NodeFiles) -> str:
+    return f"To set this host up again, stop {_TARGET}, and move the content of {files.data_dir} elsewhere"
+
+
+def _not_started(node: NodeIdentity) -> Line:
+    return line(strong(node.name), f" is set up, but not running: `systemctl enable --now {_TARGET}` starts it.")
+
+
+def _join_command(address: str, token: str) -> str:
+    return f"primacy join {address} --site SITE --token {token}"
+
+
+def _value(files: NodeFiles, node: NodeIdentity, serving: bool) -> dict[str, object]:
+    return {"node": node.name, "address": node.address_text, "config_file": str(files.config_file), "serving": serving}
+
+
+def _parse_node(text: str) -> NodeAddress:
+    try:
+        return NodeAddress.parse(text)
+    except ValueError as error:
+        raise CtlError(str(error), Exit.USAGE) from None
+
+
+def _parse_token(token: str, command_name: str) -> Invitation:
+    try:
+        invitation = Invitation.parse(sys.stdin.read() if token == "-" else token)  # noqa: S105  It is no token.
+    except ValueError as error:
+        raise CtlError(f"--token: {error}", Exit.USAGE) from None
+    if invitation.command != command_name:
+        raise CtlError(f"--token: this token is for `primacy {invitation.command}`", Exit.USAGE)
+    return invitation
+
+
+def _local_address(neighbour: str) -> str:
+    """Return the address of this host on the route to another one, or raise `CtlError`. No packet is sent."""
+    try:
+        family, kind, _, _, remote = socket.getaddrinfo(neighbour, 1, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(remote)
+            return str(probe.getsockname()[0])
+    except OSError as error:
+        raise CtlError(
+            f"no route to {neighbour} ({error.strerror}): correct it, or give --address", Exit.USAGE
+        ) from None
+
+
+@contextlib.contextmanager
+def _file_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        remedy = "; run this as root" if isinstance(error, PermissionError) else ""
+        raise CtlError(f"{error.filename}: {error.strerror}{remedy}", Exit.REFUSED) from None
+    except ValueError as error:
+        raise CtlError(str(error), Exit.REFUSED) from None

@@ -1,0 +1,88 @@
+"""Redeems a token at the gateway of a node. The secret is sent only to a server that the token's pin authenticates."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPException, HTTPSConnection
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from services.ctl.failure import CtlError, Exit
+from services.ctl.nodes import NodeAddress, Service
+from services.shared.runtime.certificates import PrivateKey
+from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
+from services.shared.runtime.status import shown
+
+_TIMEOUT_S: Final = 30.0
+_LONGEST_RESPONSE: Final = 4 << 20
+
+
+def enroll(node: NodeAddress, invitation: Invitation, key: PrivateKey) -> tuple[bytes, Enrollment]:
+    """Return the certificates of the authority (PEM), and what the token gives for a key; raise `CtlError`.
+
+    The call can be repeated with the same key until the token expires.
+    """
+    authority = _pinned_authority(node, invitation.pin)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(cadata=authority.decode())
+    body = msgspec.json.encode(EnrollmentRequest(invitation.secret, signing_request(key)))
+    status, response = _request(node, context, body)
+    if status != HTTPStatus.OK:
+        code = Exit.UNAVAILABLE if status == HTTPStatus.SERVICE_UNAVAILABLE else Exit.REFUSED
+        raise CtlError(f"{node.host}: {shown(response.decode(errors='replace'))}", code)
+    enrollment = msgspec.json.decode(response, type=Enrollment)
+    if any(Path(name).name != name for name in enrollment.files):
+        raise CtlError(f"{node.host} sent a file for another directory", Exit.REFUSED)
+    return authority, enrollment
+
+
+def signing_request(key: PrivateKey) -> bytes:
+    """Return the proof that this process has a key."""
+    request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    return request.public_bytes(Encoding.PEM)
+
+
+def _pinned_authority(node: NodeAddress, pin: bytes) -> bytes:
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
+    _, offered = _request(node, unverified, None)
+    try:
+        # Encoded again, because OpenSSL would also trust blocks that the pin does not cover ("TRUSTED CERTIFICATE").
+        authority = b"".join(root.public_bytes(Encoding.PEM) for root in x509.load_pem_x509_certificates(offered))
+    except (ValueError, x509.InvalidVersion):
+        authority = b""
+    if not authority or authority_pin(authority) != pin:
+        raise CtlError(
+            f"{node.endpoint(Service.GATEWAY)} does not belong to the group that issued the token, which was not "
+            "sent; check the address",
+            Exit.REFUSED,
+        )
+    return authority
+
+
+def _request(node: NodeAddress, context: ssl.SSLContext, body: bytes | None) -> tuple[int, bytes]:
+    where, port = node.endpoint(Service.GATEWAY), node.base_port + Service.GATEWAY.value
+    try:
+        with closing(HTTPSConnection(node.host, port, timeout=_TIMEOUT_S, context=context)) as connection:
+            connection.request("GET" if body is None else "POST", PATH, body)
+            response = connection.getresponse()
+            return response.status, response.read(_LONGEST_RESPONSE)
+    except ssl.SSLCertVerificationError as error:
+        raise CtlError(
+            f"the certificate of {where} is not valid ({error.verify_message}), and the token was not sent; "
+            "use the address that was printed with it, and check the clock",
+            Exit.REFUSED,
+        ) from None
+    except (OSError, HTTPException) as error:
+        raise CtlError(
+            f"the gateway at {where} does not respond ({shown(str(error))}); check the address and the firewall",
+            Exit.UNAVAILABLE,
+        ) from None

@@ -1,0 +1,256 @@
+"""The files of a node, as `primacy init` and `primacy join` write them.
+
+Both commands can be interrupted anywhere, and repeated. Keys that others know are reused, and every file is
+replaced atomically. `primacy.toml` is first written as `primacy.toml.new`, and renamed last, when the store was created
+or the member was added: the services do not start without it.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Mapping, MutableMapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, Self
+
+import tomlkit
+from cryptography import x509
+from tomlkit.exceptions import TOMLKitError
+
+from services.ctl.configuration import mistakes
+from services.ctl.failure import CtlError, Exit
+from services.ctl.nodes import DEFAULT_BASE_PORT, NodeAddress
+from services.ctl.program import run_program
+from services.shared.mysql.privileges import accounts_script
+from services.shared.runtime.certificates import NodeKeys, Signer, key_id, names_in, private_key, read_key
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.configuration import DATA_DIR
+from services.shared.runtime.enrollment import Enrollment
+from services.shared.runtime.private_files import replace_file
+from services.shared.runtime.roles import Grant, Role, Roles, typed
+from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, read_secret
+
+FIRST_MEMBER_ID: Final = 1
+_GROUP_READABLE: Final = 0o640
+_OF_ONE_NODE: Final = ("tls", "bind", "data_dir", "store_url", "acknowledged_file", "member_id", "members")
+"""Keys, in any table, that a new node does not take from the one that admits it."""
+
+Config = MutableMapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeIdentity:
+    """What distinguishes a node from the others; `hosts` are further names for its certificate."""
+
+    name: str
+    site: str
+    address: NodeAddress
+    hosts: Sequence[str] = ()
+
+    @property
+    def address_text(self) -> str:
+        return short_address(self.address)
+
+
+def short_address(address: NodeAddress) -> str:
+    """Return an address as people write it: without the default port."""
+    return str(address).removesuffix(f":{DEFAULT_BASE_PORT}")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFiles:
+    """Paths of a node. Methods raise `CtlError`, `OSError`, or `ValueError` for a damaged file.
+
+    Attributes:
+        config: Content of `primacy.toml` when the command started; empty if there was none.
+    """
+
+    config_file: Path
+    data_dir: Path
+    config: Config
+
+    @classmethod
+    def of(cls, data_dir: Path | None) -> Self:
+        """Return the files of this host; `data_dir` None = that in `primacy.toml`, or the default one."""
+        config_file = Path(os.environ.get(CONFIG_VARIABLE) or CONFIG_FILE).absolute()
+        config = _read(config_file) if config_file.exists() else tomlkit.document()
+        configured = config_file.parent / config.get("data_dir", DATA_DIR)
+        return cls(config_file, configured if data_dir is None else data_dir.absolute(), config)
+
+    @property
+    def pending_file(self) -> Path:
+        return self.config_file.with_name(f"{self.config_file.name}.new")
+
+    @property
+    def accounts_file(self) -> Path:
+        return self.config_file.with_name("accounts.sql")
+
+    @property
+    def keys(self) -> NodeKeys:
+        return NodeKeys(self.data_dir / "tls")
+
+    @property
+    def member_id(self) -> int:
+        """The id in `primacy.toml`; 0 = neither command has completed it."""
+        return _member_id(self.config)
+
+    @property
+    def pending_member_id(self) -> int:
+        """The id in the pending configuration; 0 = there is none."""
+        return _member_id(_read(self.pending_file)) if self.pending_file.exists() else 0
+
+    @property
+    def has_store(self) -> bool:
+        """Whether consensus has left a database in the data directory, or the file that accompanies one."""
+        return any(self.data_dir.glob("consensus*"))
+
+    @property
+    def own_certificate(self) -> Path | None:
+        """The certificate from another PKI that `primacy.toml` names; None = primacy signs one."""
+        file = self._path(self.config.get("tls", {}).get("cert_file", self.keys.certificate))
+        return None if file == self.keys.certificate else file
+
+    def joining_id(self) -> int:
+        """Return the member id of this data directory, 0 = it has none yet.
+
+        It is derived from a key there: a repeated command finds the same id, and an emptied directory gets a new one.
+        """
+        file = self.keys.signer_key
+        return max(int(key_id(read_key(file).public_key())[:12], 16), FIRST_MEMBER_ID + 1) if file.exists() else 0
+
+    def create_directories(self) -> None:
+        for directory in (self.config_file.parent, self.data_dir, self.keys.directory):
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if os.geteuid() == 0:
+            owner = self.data_dir.stat()
+            os.chown(self.keys.directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+    def prepare_first(self, node: NodeIdentity, seeds: Sequence[str], account_host: str) -> None:
+        """Write the authority, the passwords, the SQL for the accounts and the pending configuration."""
+        defaults = {
+            "roles_file": "roles.json",
+            "mysql": {
+                "user": "primacy",
+                "password_file": "password",
+                "reader_user": "primacy_reader",
+                "reader_password_file": "reader_password",
+            },
+            "discovery": {},
+        }
+        config = self._completed(defaults, node, FIRST_MEMBER_ID)
+        config["discovery"]["seeds"] = list(seeds)
+        if self.own_certificate is None:
+            self.keys.signer_key.unlink(missing_ok=True)  # Certificates of an earlier group must not be valid here.
+            root = Signer.root_certificate(private_key(self.keys.signer_key), utc_now())
+            self._write_certificates(node, root, root)
+        self._create(config["roles_file"], Roles().as_text())
+        accounts = []
+        for prefix in ("reader_", ""):
+            # The suffix satisfies the password policies of both servers, which require each class of characters.
+            file = self._create(config["mysql"][f"{prefix}password_file"], f"{secrets.token_urlsafe(21)}-aZ7\n")
+            accounts.append((f"{config['mysql'][f'{prefix}user']}@{account_host}", read_secret(file)))
+        replace_file(self.accounts_file, accounts_script(*accounts).encode())
+        self._write_pending(config)
+
+    def prepare_further(self, node: NodeIdentity, authority: bytes, enrollment: Enrollment) -> None:
+        """Write what the group has sent, and the pending configuration."""
+        inherited: Config = tomlkit.parse(enrollment.config)
+        for name, table in (("", inherited), *inherited.items()):
+            for key in _OF_ONE_NODE if isinstance(table, dict) else ():
+                if (name, key) != ("mysql", "tls"):
+                    table.pop(key, None)
+        if self.own_certificate is None:
+            if not enrollment.certificate:
+                raise CtlError(
+                    f"the group has certificates of another PKI: name those of this node under [tls] in "
+                    f"{self.config_file}, then repeat the command",
+                    Exit.REFUSED,
+                )
+            self._write_certificates(node, authority, enrollment.certificate)
+        for name, content in enrollment.files.items():
+            replace_file(self._path(name), content, _GROUP_READABLE)
+        self._write_pending(self._completed(inherited, node, self.joining_id()))
+
+    def create_store(self) -> None:
+        """Create the store of a new group from the pending configuration; an existing one is only opened."""
+        variables = {CONFIG_VARIABLE: str(self.pending_file), "PRIMACY_CONSENSUS_MEMBER_ID": "0"}
+        done = run_program(
+            "services.consensus", ["--create-store"], capture=True, environment=variables, home=self.data_dir
+        )
+        if done.returncode:
+            raise CtlError("the store was not created; correct this, then repeat the command", Exit.REFUSED)
+
+    def activate(self) -> None:
+        """Put the pending configuration in force."""
+        replace_file(self.config_file, self.pending_file.read_bytes(), _GROUP_READABLE)
+        self.pending_file.unlink()
+
+    def _completed(self, defaults: Config, node: NodeIdentity, member_id: int) -> Config:
+        """Return the configuration of a node; what the operator has written has priority over the defaults."""
+        own = {"node": node.name, "site": node.site, "address": node.address_text}
+        if self.data_dir != DATA_DIR:
+            own["data_dir"] = str(self.data_dir)
+        config: Config = tomlkit.parse(tomlkit.dumps(self.config or {**own, **defaults}))
+        config.update(own)
+        keys = self.keys
+        tls = {"cert_file": str(keys.certificate), "key_file": str(keys.key), "ca_file": str(keys.authority)}
+        for more in (defaults, {"tls": tls, "consensus": {}}):
+            _fill(config, more)
+        config["consensus"]["member_id"] = member_id
+        return config
+
+    def _write_certificates(self, node: NodeIdentity, authority: bytes, signer: bytes) -> None:
+        replace_file(self.keys.authority, authority)
+        replace_file(self.keys.signer_certificate, signer)
+        self.keys.issue(node.name, (node.address.host, *node.hosts), utc_now())
+
+    def _write_pending(self, config: Config) -> None:
+        replace_file(self.pending_file, tomlkit.dumps(config).encode(), _GROUP_READABLE)
+        if problems := mistakes({**os.environ, CONFIG_VARIABLE: str(self.pending_file)}):
+            advice = f"correct this in {self.config_file}, or add the missing files; then repeat the command"
+            raise CtlError("\n".join((*map(str, problems), advice)), Exit.REFUSED)
+        certificate = self._path(config["tls"]["cert_file"])
+        names = names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))
+        if missing := {config["node"], NodeAddress.parse(config["address"]).host, "127.0.0.1"} - set(names):
+            raise CtlError(f"{certificate} is not valid for {', '.join(sorted(missing))}", Exit.REFUSED)
+        roles_file = self._path(config["roles_file"])
+        role = Roles.parse(roles_file.read_text(encoding="utf-8")).role_of(map(typed, names))
+        if role is Role.REVOKED:
+            raise CtlError(f"{config['node']} is revoked in {roles_file}: take another --name", Exit.REFUSED)
+        if role is not Role.NODE:
+            raise CtlError(
+                f"{certificate} does not have the role node: add the alternative name URI:{Grant(Role.NODE).uri} to "
+                f'it, or list its name under "node" in the {roles_file.name} of all nodes',
+                Exit.REFUSED,
+            )
+
+    def _create(self, name: str, content: str) -> Path:
+        """Write a file unless it exists, and return its path."""
+        file = self._path(name)
+        if not file.exists():
+            replace_file(file, content.encode(), _GROUP_READABLE)
+        return file
+
+    def _path(self, name: str | Path) -> Path:
+        return self.config_file.parent / name
+
+
+def _read(file: Path) -> Config:
+    try:
+        return tomlkit.parse(file.read_text(encoding="utf-8"))
+    except TOMLKitError as error:
+        raise CtlError(f"{file}: {error}", Exit.USAGE) from None
+
+
+def _member_id(config: Config) -> int:
+    return int(config.get("consensus", {}).get("member_id", 0))
+
+
+def _fill(table: Config, defaults: Mapping[str, Any]) -> None:
+    """Add the keys that a table and its subtables lack."""
+    for key, default in defaults.items():
+        if key not in table:
+            table[key] = default
+        elif isinstance(default, dict) and isinstance(table[key], dict):
+            _fill(table[key], default)

@@ -1,0 +1,125 @@
+"""Redeems the tokens of `primacy join` and `primacy login`, and renews the certificate of this node.
+
+The gateway does this because it has the only port that accepts a client without a certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import tomllib
+import uuid
+from datetime import timedelta
+from pathlib import Path
+from typing import Final, NoReturn
+
+import grpc
+import msgspec
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
+
+from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
+from services.shared.runtime.certificates import NodeKeys, PublicKey, key_id
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.enrollment import Enrollment, EnrollmentRequest, secret_digest
+from services.shared.runtime.roles import Grant
+from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.status import parse_error
+
+log = logging.getLogger(__name__)
+
+_USER_LIFETIME: Final = timedelta(days=365)
+_RENEWAL_INTERVAL_S: Final = 600.0
+_REDEEM_TIMEOUT_S: Final = 10.0
+_REFUSALS: Final = {
+    "ITEM_UNKNOWN": "the token is unknown or has expired",
+    "CONTRADICTION": "the token was already used",
+}
+_SHARED_MYSQL_FILES: Final = ("password_file", "tls_ca_file", "server_key_file")
+"""Endings of the keys in `[mysql]` whose files are the same on all nodes, and contain no private key."""
+
+
+class Enrollments:
+    """Answers the requests of nodes and users that have a token."""
+
+    def __init__(self, settings: ServiceSettings, config_file: Path | None, consensus: grpc.aio.Channel) -> None:
+        """Create it for a gateway with TLS; `config_file` is the `primacy.toml` of this node, if it has one."""
+        self._authority_file, _, certificate_file = settings.tls_files
+        self._keys = NodeKeys.of(certificate_file)
+        self._config_file = config_file
+        self._state: state_pb2_grpc.StateServiceAsyncStub = state_pb2_grpc.StateServiceStub(consensus)
+        # Callers are not authenticated, so they get one call to consensus at a time.
+        self._turn = asyncio.Lock()
+
+    async def answer(self, request: Request, client: str, receive: Receive) -> Response:
+        """Return the response for a client at `host:port`; may raise `BodyTooLong`."""
+        if request.method != "POST":
+            return Response(200, self._authority_file.read_bytes(), "application/x-pem-file")
+        try:
+            asked = msgspec.json.decode(await read_body(receive, LONGEST_OF_VIEWER), type=EnrollmentRequest)
+            key = _proven_key(asked.signing_request)
+        except (ValueError, msgspec.DecodeError, UnsupportedAlgorithm, x509.InvalidVersion):
+            return Response(400, b"this is not a request of `primacy join` or `primacy login`")
+        redemption = state_pb2.RedeemJoinTokenRequest(
+            request_id=str(uuid.uuid4()), digest=secret_digest(asked.secret), key_id=key_id(key)
+        )
+        try:
+            async with self._turn:
+                token = (await self._state.RedeemJoinToken(redemption, timeout=_REDEEM_TIMEOUT_S)).join_token
+        except grpc.aio.AioRpcError as error:
+            refusal = _REFUSALS.get(parse_error(error).reason)
+            log.warning("token.not_redeemed", extra={"address": client, "problem": refusal or error.details()})
+            if refusal is None:
+                return Response(503, b"the group did not respond; see `primacy consensus status` on this node")
+            return Response(403, f"{refusal}; `primacy invite` on a node prints a new one".encode())
+        log.info("token.redeemed", extra={"address": client, "user": token.user, "key_id": token.key_id})
+        try:
+            return Response(200, msgspec.json.encode(self._enrollment(token, key)), JSON)
+        except (OSError, ValueError) as error:
+            return Response(500, f"the node cannot read its files: {error}".encode())
+
+    def _enrollment(self, token: registry_pb2.JoinToken, key: PublicKey) -> Enrollment:
+        signer, now = None if self._keys is None else self._keys.signer(), utc_now()
+        if token.user:
+            grant = Grant.parse(token.role)
+            return Enrollment(b"" if signer is None else signer.sign(token.user, key, now, _USER_LIFETIME, (), grant))
+        if self._config_file is None:
+            raise ValueError("it has no primacy.toml")
+        config = self._config_file.read_text(encoding="utf-8")
+        files = {name: (self._config_file.parent / name).read_bytes() for name in _shared_files(config)}
+        return Enrollment(b"" if signer is None else signer.sign_signer(key, now), config, files)
+
+    async def keep_certificate(self) -> None:
+        """Renew the certificate of this node until cancelled; return at once if it comes from another PKI."""
+        if self._keys is not None:
+            await _keep_renewing(self._keys)
+
+
+async def _keep_renewing(keys: NodeKeys) -> NoReturn:
+    while True:
+        try:
+            if await asyncio.to_thread(keys.renew, utc_now()):
+                log.info("certificate.renewed", extra={"file": str(keys.certificate)})
+        except (OSError, ValueError) as error:
+            log.error("certificate.not_renewed", extra={"file": str(keys.certificate), "problem": str(error)})
+        await asyncio.sleep(_RENEWAL_INTERVAL_S)
+
+
+def _proven_key(signing_request: bytes) -> PublicKey:
+    """Return the key of a request, or raise `ValueError`.
+
+    Public keys are in certificates for all to see. Without the proof, a used token would work again with one of them.
+    """
+    request = x509.load_pem_x509_csr(signing_request)
+    key = request.public_key()
+    if not isinstance(key, PublicKey) or not request.is_signature_valid:
+        raise ValueError("the request is not signed with its elliptic curve key")
+    return key
+
+
+def _shared_files(config: str) -> list[str]:
+    """Return the names of the files beside `primacy.toml` that a new node needs."""
+    content = tomllib.loads(config)
+    paths = [path for key, path in content.get("mysql", {}).items() if key.endswith(_SHARED_MYSQL_FILES)]
+    return [path for path in (content.get("roles_file"), *paths) if path and Path(path).name == path]

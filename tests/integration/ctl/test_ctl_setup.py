@@ -1,0 +1,308 @@
+"""`primacy init`, `join`, `invite` and `login`, with real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import timedelta
+from http.client import HTTPSConnection
+from pathlib import Path
+
+import msgspec
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from services.ctl.certificates import Authority
+from services.ctl.enrollment import enroll, signing_request
+from services.ctl.failure import CtlError
+from services.ctl.nodes import NodeAddress, Service
+from services.shared.runtime.certificates import NODE_LIFETIME, PrivateKey, names_in, new_key
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
+from tests.support.command_line import primacy
+from tests.support.eventually import eventually
+from tests.support.hosts import Host, Hosts, hosts_in
+from tests.support.lab import Lab
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[Hosts]:
+    with hosts_in(tmp_path) as created:
+        yield created
+
+
+async def redeem(host: Host, token: str, key: PrivateKey) -> Enrollment:
+    return (await asyncio.to_thread(enroll, host.address, Invitation.parse(token), key))[1]
+
+
+async def refusal(host: Host, *arguments: str) -> str:
+    done = await host.run(*arguments)
+    assert done.code in (1, 2, 3), done
+    return done.err
+
+
+def verify_strictly(authority: Path, certificate: Path, purpose: str) -> bool:
+    command = ("openssl", "verify", "-x509_strict", "-purpose", purpose, "-CAfile", authority, "-untrusted")
+    return subprocess.run((*command, certificate, certificate), check=False).returncode == 0
+
+
+@pytest.mark.mysql
+async def test_group_replaces_its_first_node_and_fails_over(hosts: Hosts, lab: Lab) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    first, second, third = map(hosts.new, ("db-a", "db-b", "db-c"))
+    first.configure('mysql = { user = "generated", reader_user = "generated_reader" }\n')  # The lab has the defaults.
+    tokens = await first.init(*fleet.endpoints)
+    await fleet.primary.execute(*first.config_file.with_name("accounts.sql").read_text().split(";\n")[:-1])
+    assert await second.join(first, tokens[0]) == ["db-a", "db-b"]
+    assert await third.join(second, tokens[1]) == ["db-a", "db-b", "db-c"]
+
+    # Eight clients race for one token, at three nodes.
+    token = await third.invite()
+    attempts = (redeem(host, token, new_key()) for host in (*hosts.all, *hosts.all, first, second))
+    results = await asyncio.gather(*attempts, return_exceptions=True)
+    assert sum(isinstance(result, Enrollment) for result in results) == 1, results
+
+    successor, token = hosts.new("db-a", first.address), await second.invite()
+    join = ("join", str(third.address), "--token", token, *successor.options)
+    assert "same name; take another --name" in await refusal(successor, *join)
+    assert "stop it before you replace it" in await refusal(successor, *join, "--replace", "db-a")
+    first.kill()
+    shutil.rmtree(first.directory)
+
+    async def is_lost() -> bool:
+        return "if it is lost, add --replace db-a" in (await successor.run(*join)).err
+
+    await eventually(is_lost, within=120)
+    assert await successor.join(third, token, "--replace", "db-a") == ["db-a", "db-b", "db-c"]
+    assert verify_strictly(second.keys.authority, successor.keys.certificate, "sslserver")
+    keys = [file.read_bytes() for host in (second, third, successor) for file in host.directory.rglob("*.key")]
+    assert len(set(keys)) == 6
+
+    async def succeeds(*command: str) -> bool:
+        done = await successor.run(*command)
+        assert done.code == 0, done
+        return True
+
+    await eventually(lambda: succeeds("name", "set", fleet.primary.endpoint, "shop"), within=120)
+    await eventually(
+        lambda: succeeds("policy", "set", "shop", "--durability", "strict", "--reason", "test"), within=120
+    )
+    await eventually(lambda: succeeds("status"), within=120)
+    fleet["p"].kill()
+
+    async def has_new_primary() -> bool:
+        return {"read_only": 0} in [
+            (await replica.query("SELECT @@read_only AS read_only"))[0] for replica in fleet.replicas
+        ]
+
+    await eventually(has_new_primary, within=120, message=successor.logs)
+    password = second.config_file.with_name("password").read_text().strip()
+    assert not any(secret in host.logs() for host in hosts.all for secret in (password, token, *tokens))
+
+
+async def test_token_admits_one_key_until_it_expires(hosts: Hosts) -> None:
+    host, key = hosts.new("db-a"), new_key()
+    token, _ = await host.init()
+    enrollment = await redeem(host, token, key)
+    assert enrollment.files.keys() == {"roles.json", "password", "reader_password"}
+    assert b"PRIVATE" not in msgspec.msgpack.encode(enrollment)
+    assert (await redeem(host, token, key)).files == enrollment.files, "an interrupted client repeats its request"
+    with pytest.raises(CtlError, match="already used"):
+        await redeem(host, token, new_key())
+    invitation = Invitation.parse(token)
+    with pytest.raises(CtlError, match="unknown"):
+        await redeem(host, Invitation("join", invitation.pin).token, key)
+
+    # The public key is in the certificate that the admitted node shows to everybody.
+    thief = new_key()
+    thiefs, admitted = (
+        one.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint) for one in (thief, key)
+    )
+    forged = x509.load_pem_x509_csr(signing_request(thief)).public_bytes(Encoding.DER).replace(thiefs, admitted)
+    for request in (x509.load_der_x509_csr(forged).public_bytes(Encoding.PEM), b"", b"-----BEGIN"):
+        context = ssl.create_default_context(cafile=host.keys.authority)
+        with closing(HTTPSConnection(host.address.endpoint(Service.GATEWAY), context=context)) as connection:
+            connection.request("POST", PATH, msgspec.json.encode(EnrollmentRequest(invitation.secret, request)))
+            assert connection.getresponse().status == 400
+
+    short_lived = await host.invite("--expires", "1s")
+
+    async def has_expired() -> bool:
+        try:
+            await redeem(host, short_lived, key)
+        except CtlError as error:
+            return "unknown or has expired" in str(error)
+        return False
+
+    await eventually(has_expired, within=60)
+    assert "CreateJoinToken" in (await host.run("audit")).out
+
+    host.kill()
+    host.start()
+
+    async def is_still_used() -> bool:
+        with pytest.raises(CtlError) as refused:
+            await redeem(host, token, new_key())
+        return "already used" in str(refused.value)
+
+    await eventually(is_still_used, within=60)
+
+
+async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_path: Path) -> None:
+    host, laptop = hosts.new("db-a"), tmp_path / "laptop"
+    await host.init()
+    token = await host.invite("--user", "ann", "--role", "admin")
+    done = await primacy("login", str(host.address), "--token", token, "--directory", str(laptop), "--output", "json")
+    assert done.code == 0, done
+    variables = json.loads(done.out)["variables"]
+    assert (
+        await primacy("policy", "set", "fleet", "--mode", "advise", "--reason", "test", environment=variables)
+    ).code == 0
+    assert "cert:ann" in (await primacy("audit", environment=variables)).out
+    assert verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslclient")
+    assert not verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslserver")
+    as_node = {**variables, "PRIMACY_CTL_ROLES_FILE": str(host.config_file.with_name("roles.json"))}
+    assert "needs the role node" in (await primacy("invite", environment=as_node)).err
+
+    # The group's record decides what a token gives, not its prefix.
+    disguised = (await host.invite("--user", "eve")).replace("primacy_login_", "primacy_join_")
+    enrollment = await redeem(host, disguised, new_key())
+    certificate = x509.load_pem_x509_certificate(enrollment.certificate)
+    assert (enrollment.config, enrollment.files, names_in(certificate)) == ("", {}, ("eve", "primacy:role:viewer"))
+    assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+
+    assert "name of a node" in await refusal(host, "invite", "--user", "db-a")
+    assert "cannot be a name" in await refusal(host, "invite", "--user", "primacy:role:node")
+    await host.json("certs", "revoke", "ann")
+    assert "lists ann as revoked" in await refusal(host, "invite", "--user", "ann")
+
+    async def is_revoked() -> bool:
+        return "has revoked" in (await primacy("audit", environment=variables)).err
+
+    await eventually(is_revoked, within=60)
+
+
+@pytest.mark.parametrize("offered", ["own", "genuine", "both", "hidden"])
+async def test_secret_is_not_sent_to_another_authority(tmp_path: Path, offered: str) -> None:
+    genuine, hostile = (Authority.create(tmp_path / name) for name in ("genuine", "hostile"))
+    genuine_pem, hostile_pem = ((authority.directory / "ca.pem").read_bytes() for authority in (genuine, hostile))
+    bundle = {
+        "own": hostile_pem,
+        "genuine": genuine_pem,
+        "both": genuine_pem + hostile_pem,
+        "hidden": genuine_pem + hostile_pem.replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE"),
+    }[offered]
+    certificate = hostile.issue("db-a", ("127.0.0.1",), timedelta(days=1))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate.cert, certificate.key)
+    methods = []
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            methods.append((await reader.readuntil(b"\r\n\r\n")).split()[0])
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(bundle), bundle))
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as server:
+        node = NodeAddress("127.0.0.1", server.sockets[0].getsockname()[1] - Service.GATEWAY.value)
+        with pytest.raises(CtlError, match="was not sent"):
+            await asyncio.to_thread(enroll, node, Invitation("join", authority_pin(genuine_pem)), new_key())
+    assert methods == [b"GET"]
+
+
+async def test_interrupted_commands_are_completed_and_no_store_is_overwritten(hosts: Hosts) -> None:
+    first, second = hosts.new("db-a"), hosts.new("db-b")
+    init = ("init", "--seed", "127.0.0.1:1", *first.options)
+    first.configure("sight = 1\n")
+    assert "sight: unknown setting" in await refusal(first, *init)
+    password = first.config_file.with_name("password").read_text()
+    first.configure()
+    assert password.strip() not in (await first.run(*init)).out
+    authority = first.keys.authority.read_bytes()
+    interrupt_before_last_step(first)
+    token, other_token = await first.init()
+    assert (first.keys.authority.read_bytes(), first.config_file.with_name("password").read_text()) == (
+        authority,
+        password,
+    )
+    assert "set up with site" in await refusal(first, *init, "--site", "elsewhere")
+    assert "never overwritten" in await refusal(first, "join", str(first.address), "--token", token, *first.options)
+
+    join = ("join", str(first.address), "--token", token, *second.options)
+    assert (await second.json(*join))["voters"] == ["db-a"], "a node that has not caught up does not vote"
+    interrupt_before_last_step(second)
+    assert await second.join(first, token) == ["db-a", "db-b"]
+    assert "has joined a group" in await refusal(second, "init", "--seed", "127.0.0.1:1", *second.options)
+
+    await first.json("consensus", "transfer", "db-a", "--timeout", "30s")
+    await first.json("consensus", "remove", "db-b", "--timeout", "30s")
+    assert "not a member of this group any more" in await refusal(second, *join)
+    second.kill()
+    shutil.rmtree(second.data_dir)
+    assert await second.join(first, other_token) == ["db-a", "db-b"]
+
+    # A first node that has lost its store must not found a second group, which would also change the servers.
+    first.kill()
+    for file in first.data_dir.glob("consensus*"):
+        file.unlink()
+    assert "--replace db-a" in await refusal(first, *init)
+    second.kill()
+    first.start(Service.CONSENSUS)
+
+    async def status() -> str:
+        return (await first.run("consensus", "members", "--output", "json")).out
+
+    assert "db-a" not in await eventually(status, within=60, message=first.logs)
+
+
+def interrupt_before_last_step(host: Host) -> None:
+    host.config_file.rename(host.config_file.with_name("primacy.toml.new"))
+
+
+async def test_certificate_is_renewed_and_used_without_a_restart(hosts: Hosts) -> None:
+    host = hosts.new("db-a")
+    host.configure()
+    await host.json("init", "--seed", "127.0.0.1:1", "--host", "db-a.example.org", *host.options)
+    names = names_in(x509.load_pem_x509_certificate(host.keys.certificate.read_bytes()))
+    host.keys.issue("db-a", names[1:-1], utc_now() - NODE_LIFETIME - timedelta(days=1))
+    others = [service for service in Service if service is not Service.GATEWAY]
+    host.start(*others)
+    await eventually(
+        lambda: all(f"{service.label}.serving" in host.logs() for service in others), within=60, message=host.logs
+    )
+    assert (await host.run("consensus", "status", "--timeout", "1s")).code == 4
+
+    host.start(Service.GATEWAY)
+
+    async def all_serve() -> bool:
+        nodes = json.loads((await host.run("status", "--full", "--output", "json")).out)["nodes"]
+        return set(nodes[0]["health"].values()) == {"serving"} and bool(nodes[0].get("group", {}).get("leases"))
+
+    await eventually(all_serve, within=90, message=host.logs)
+    assert names_in(x509.load_pem_x509_certificate(host.keys.certificate.read_bytes())) == names
+    assert verify_strictly(host.keys.authority, host.keys.certificate, "sslserver")
+
+
+async def test_nodes_with_another_pki_keep_their_certificates(hosts: Hosts, tmp_path: Path) -> None:
+    authority, (first, second) = Authority.create(tmp_path / "pki"), map(hosts.new, ("db-a", "db-b"))
+
+    def configure(host: Host) -> None:
+        files = authority.issue(host.name, (host.name, "127.0.0.1"), timedelta(days=30))
+        host.configure(f'tls = {{ cert_file = "{files.cert}", key_file = "{files.key}", ca_file = "{files.ca}" }}\n')
+
+    configure(first)
+    assert "does not have the role node" in await refusal(first, "init", "--seed", "127.0.0.1:1", *first.options)
+    first.config_file.with_name("roles.json").write_text('{"node": ["db-*"]}')
+    token, _ = await first.init()
+    assert "another PKI" in await refusal(second, "join", str(first.address), "--token", token, *second.options)
+    assert "another PKI" in await refusal(first, "invite", "--user", "ann")
+    configure(second)
+    assert await second.join(first, token) == ["db-a", "db-b"]
+    assert not [file for host in hosts.all for file in host.directory.rglob("*.pem")]
