@@ -256,8 +256,9 @@ class MemberLoop(MemberRequests):
         applied_index = self._applying.take_newly_applied()
         if applied_index:
             self._core.step(Applied(applied_index), began)
-        for _ in range(MAX_TURN_EVENTS):
-            if not self._inbox or self._read_clock() - began > MAX_TURN_NS:
+        for stepped in range(MAX_TURN_EVENTS):
+            # The first event is processed however long this process has waited for the CPU: `_step_now` relies on it.
+            if not self._inbox or (self._read_clock() - began > MAX_TURN_NS and stepped):
                 break
             try:
                 self._core.step(self._inbox.popleft(), self._now)

@@ -54,6 +54,8 @@ class Seat:
         self.snapshots: list[LogMark] = []
         self.halted: list[str] = []
         self.disk_held = self.cut = False
+        self.pause_ns = self._paused_ns = 0
+        """How long the process waits for the CPU before each reading of its clock."""
         self.transfers_run = asyncio.Event()
         self.transfers_run.set()
         self._unfinished: list[StoreWrite] = []
@@ -67,13 +69,17 @@ class Seat:
             Machine(BLANK),
             tick_ns=5 * MILLISECOND,
             watch=StoreWatch(slow_ns=250 * MILLISECOND, stall_ns=20_000 * MILLISECOND),
-            clock=boottime_ns,
+            clock=self._read_clock,
             wall_clock=lambda: 1_000,
             halt=lambda _, why: self.halted.append(why),
             group_id=lambda: GROUP,
             retention=LIMITS,
         )
         self.loop.start(self, self)
+
+    def _read_clock(self) -> int:
+        self._paused_ns += self.pause_ns
+        return boottime_ns() + self._paused_ns
 
     def submit(self, write: StoreWrite) -> None:
         self.writes.append(write)
@@ -164,6 +170,14 @@ async def test_log_is_compacted_when_it_is_long() -> None:
             ordered = [write.compact_to.index for write in seat.writes if write.compact_to is not None]
             assert ordered == sorted(ordered)
             assert seat.loop.machine.mark.applied_index >= ordered[-1]
+
+
+async def test_snapshot_is_installed_by_a_member_that_waits_for_the_cpu() -> None:
+    with group(1) as members:
+        members[1].pause_ns = 3 * MILLISECOND
+        machine, data = _snapshot_of(5)
+        assert await members[1].loop.install_snapshot(data, 2)
+        assert members[1].loop.machine.mark == machine.mark
 
 
 async def test_follower_that_was_away_goes_on_from_a_snapshot() -> None:
