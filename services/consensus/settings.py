@@ -102,7 +102,8 @@ class ConsensusSettings(ServiceSettings):
     optionally `site` and `preference`, identical on every node. Used at the first start only; later the group itself
     manages its membership. Empty: this node creates a group of one, unless it has a `member_id`."""
     member_id: int = Field(default=0, ge=0, le=_MAX_MEMBER_ID)
-    """Makes this node wait to be added to an existing group under this id, which was never used before."""
+    """Makes this node wait to be added to an existing group under this id, which was never used before. `primacy init`
+    and `primacy join` write it."""
     peer_names: tuple[str, ...] = ()
     """Certificate names, or patterns such as `*.primacy.example.org`, of members that this one may not know yet:
     members of the group that it joins, or members that are added while it is down. Known members need not be

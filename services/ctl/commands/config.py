@@ -7,21 +7,25 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from services.ctl.configuration import mistakes, values
 from services.ctl.failure import CtlError, Exit
+from services.ctl.orchestrator_file import translate
 from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
-from services.ctl.text import columns, good, line, strong
+from services.ctl.text import columns, good, indent, line, strong
 from services.shared.runtime.configuration import Mistake
+from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path
 
 app = typer.Typer(
     help="Check and show the settings of this node, or import those of orchestrator.", no_args_is_help=True
 )
+
+_GROUP_READABLE: Final = 0o640
 
 FileArgument = Annotated[
     Path | None, typer.Argument(help=f"The file. [default: that in {CONFIG_VARIABLE}, or else {CONFIG_FILE}]")
@@ -62,6 +66,50 @@ def show_values(
     rows = [(value.origin, line(strong(value.key), " = ", json.dumps(value.value))) for value in listed]
     lines = columns(rows) or [line("no setting is set; --defaults lists all")]
     show(output, lines, {"settings": [asdict(value) for value in listed]})
+
+
+@app.command("import")
+def import_file(
+    source: Annotated[Path, typer.Argument(metavar="FILE", help="orchestrator.conf.json.")],
+    to: Annotated[Path | None, typer.Option(help=f"File to create. [default: {CONFIG_FILE}]")] = None,
+    output: OutputOption = OutputFormat.TEXT,
+) -> None:
+    """Translate the configuration of orchestrator, before `primacy init`.
+
+    Writes the file of a node that only advises, prints the commands that set the policy, and lists each key that was
+    not carried over, with the reason. It never replaces a file.
+    """
+    target = to or Path(os.environ.get(CONFIG_VARIABLE) or CONFIG_FILE)
+    try:
+        content = json.loads(source.read_bytes())
+    except OSError as error:
+        raise CtlError(f"cannot read {source}: {error.strerror}", Exit.NOT_FOUND) from None
+    except ValueError as error:
+        raise CtlError(f"{source} is not JSON: {error}", Exit.USAGE) from None
+    if not isinstance(content, dict):
+        raise CtlError(f"{source} is not a JSON object", Exit.USAGE)
+    translation = translate(content)
+    files = {target.with_name(name): secret for name, secret in translation.secrets.items()} | {
+        target: translation.toml
+    }
+    if existing := [file for file in files if file.exists()]:
+        raise CtlError(f"{existing[-1]} exists: choose another directory with --to, and merge by hand", Exit.REFUSED)
+    try:
+        for file, text in files.items():
+            replace_file(file, text.encode(), _GROUP_READABLE)
+    except OSError as error:
+        raise CtlError(f"cannot write in {target.parent}: {error.strerror}", Exit.REFUSED) from None
+    problems = mistakes(_environment(target))
+    sections = {
+        "Not carried over:": columns([(strong(key), reason) for key, reason in translation.skipped.items()]),
+        "Correct this in the file:": [line(str(problem)) for problem in problems],
+        "When the nodes run, set the policy:": [line(command) for command in translation.commands],
+    }
+    lines = [line(good("wrote"), f" {target}; `primacy init` completes it")]
+    for title, section in sections.items():
+        lines += [line(), line(title), *indent(section)] if section else []
+    report = {"file": str(target), "commands": translation.commands, "skipped": translation.skipped}
+    show(output, lines, {**report, "mistakes": [asdict(problem) for problem in problems]})
 
 
 def _refuse(found: Sequence[Mistake], output: OutputFormat) -> None:

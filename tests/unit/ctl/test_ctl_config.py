@@ -154,8 +154,7 @@ def test_repository_names_only_settings_that_exist() -> None:
         (str(file.relative_to(ROOT)), name)
         for directory in ("services", "docs", "demo", "compose", "deploy", "examples", "tests", "benchmarks")
         for file in (*ROOT.glob("*.yaml"), *(ROOT / directory).rglob("*"))
-        if file.suffix in (".py", ".md", ".yaml", ".sh", ".service", ".tpl")
-        and not {"node_modules", "install.md"} & {*file.parts}
+        if file.suffix in (".py", ".md", ".yaml", ".sh", ".service", ".tpl") and "node_modules" not in file.parts
         for name in pattern.findall(file.read_text(encoding="utf-8"))
         if name not in (known_to_tests if directory in ("tests", "benchmarks") else known) | NOT_SETTINGS
     }
