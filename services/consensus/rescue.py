@@ -8,8 +8,8 @@
         `mysqldump --single-transaction SCHEMA`; the error message says so, too.
     rescue recover --store URL [--i-accept-loss] [--acknowledged-file FILE] [--output text|json]
         Makes the store the only member of a new group: a configuration of this member alone at its last term + 1000,
-        a new group id, a new incarnation, a row in the audit. The member must be stopped. Without `--i-accept-loss`
-        it prints what would be done, changes nothing and exits with 64.
+        a new group id, a new incarnation, a row in the audit, automatic recovery off. The member must be stopped.
+        Without `--i-accept-loss` it prints what would be done, changes nothing and exits with 64.
 
 `--store` can be omitted if PRIMACY_CONSENSUS_STORE_URL is set, so that no password shows in the list of processes.
 
@@ -29,7 +29,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from services.consensus.ports import EXIT_STORE, EXIT_STORE_LOST, StoreError, StoreLost, StoreRefused
-from services.consensus.store.rescue import TERMS, copy_store, describe, only_member, read_only, recover
+from services.consensus.store.rescue import (
+    TERMS,
+    copy_store,
+    describe,
+    give_to_directory_owner,
+    only_member,
+    read_only,
+    recover,
+)
 from services.shared.runtime.values import EXIT_CONFIG
 
 _STORE_URL: Final = "PRIMACY_CONSENSUS_STORE_URL"
@@ -76,7 +84,10 @@ def _recover(given: argparse.Namespace) -> tuple[int, dict[str, Any]]:
     }
     if not given.i_accept_loss:
         return EXIT_NOT_ACCEPTED, {**report, "recovered": False, "term": summary["current_term"] + TERMS}
-    group = recover(given.store, summary["listed_id"], given.acknowledged_file)
+    try:
+        group = recover(given.store, summary["listed_id"], given.acknowledged_file)
+    finally:
+        give_to_directory_owner(given.store, summary["listed_id"], given.acknowledged_file)
     return 0, {
         **report,
         "recovered": True,

@@ -141,9 +141,10 @@ class DirectoryFollower:
             if self._staleness_s <= _STALE_S:
                 self.leader_contact_at = self._heard_at - self._staleness_s
             if first:
-                self._by_id, first, self._known = {}, False, True
-            if message.changed:
+                self._by_id, self._known = {}, True
+            if first or message.changed:
                 self._take(message.changed)
+            first = False
 
     def _take(self, changed: Any) -> None:
         """Apply changed entries. A server may choose the alias of its cluster, so one in use stays with its cluster."""

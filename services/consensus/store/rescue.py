@@ -1,9 +1,9 @@
 """Copies, describes and replaces the store of a member, for operators and for a member that rejoins.
 
-After a majority of a group was lost for good, a store can become the only member of a new group. Its content is the
-state of the new group; everything else is lost. Members of the old group cannot reconnect by accident: the new group
-has another id, this member has another incarnation, and the term is far above all former ones. If a backup replaces a
-store, the member detects that it is outdated.
+After a majority of a group was lost for good, a store can become the only member of a new group. Its content, changed
+as `core/state/restore.py` describes, is the state of the new group; everything else is lost. Members of the old group
+cannot reconnect by accident: the new group has another id, this member has another incarnation, and the term is far
+above all former ones. A backup is quarantined, so that it can only be used in this way.
 
 A store that cannot be trusted is replaced by an empty one under a new id. An old SQLite file is kept next to the new
 one, because its log may still be needed. On a database server, the old rows are deleted in the transaction that creates
@@ -14,6 +14,7 @@ one under its old id, which the group refuses; the member then repeats the repla
 from __future__ import annotations
 
 import contextlib
+import glob
 import json
 import os
 import sqlite3
@@ -35,12 +36,16 @@ from services.consensus.core.raft.model import (
     Entry,
     EntryKind,
     HardState,
+    LogMark,
     MemberKind,
     RaftMember,
     configuration_of,
     decode_configuration,
     encode_configuration,
 )
+from services.consensus.core.state.commands import UnknownCommand, decode_entry
+from services.consensus.core.state.machine import Machine
+from services.consensus.core.state.restore import restored
 from services.consensus.ports import StoreBroken, StoreError, StoreRefused
 from services.consensus.store import migrations, tables
 from services.consensus.store.acknowledged_file import AcknowledgedFile, AcknowledgedPosition
@@ -51,6 +56,7 @@ from services.consensus.store.loading import (
     begin_store,
     insert_row,
     prepare_schema,
+    read_position,
     read_store,
 )
 from services.consensus.store.statements import Statements, StoredMember, entry_row, member_checksum, vote_row
@@ -58,6 +64,7 @@ from services.consensus.store.store import StoreOptions, acknowledged_position, 
 
 _PAGES: int = 1_000
 """Number of pages copied at a time; the member can write in between."""
+_BACKUP: Final = "this store is a backup: stop the node and run `primacy consensus recover`"
 
 
 def copy_store(url: str, target: Path) -> None:
@@ -77,7 +84,7 @@ def copy_store(url: str, target: Path) -> None:
         raise StoreRefused(f"cannot create {target}: {error.strerror}") from error
     try:
         _copy(source, target)
-    except (sqlite3.Error, OSError) as error:
+    except (sqlite3.Error, OSError, StoreBroken) as error:
         target.unlink(missing_ok=True)
         raise StoreBroken(f"cannot copy {source}: {error}") from error
 
@@ -88,6 +95,9 @@ def _copy(source: Path, target: Path) -> None:
         contextlib.closing(sqlite3.connect(target)) as copy,
     ):
         original.backup(copy, pages=_PAGES, sleep=0.001)
+        member = replace(read_position(copy.cursor()).member, quarantine=_BACKUP)
+        with copy:
+            copy.execute("UPDATE raft_member SET quarantine = ?, crc32c = ?", (_BACKUP, member_checksum(member)))
         copy.execute("PRAGMA journal_mode=DELETE")  # Makes the copy a single file, without a write-ahead log.
     for place in (target, target.absolute().parent):
         descriptor = os.open(place, os.O_RDONLY)
@@ -206,11 +216,11 @@ TERMS: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class NewGroup:
-    """Result of a recovery: the row of the only member, and the first entry with the new configuration."""
+    """Result of a recovery: the row of the only member, the state, and the only entry: the new configuration."""
 
     member: StoredMember
+    state: Machine
     entry: Entry
-    mark_index: int
 
 
 def only_member(reading: LoadedStore) -> RaftMember:
@@ -260,34 +270,55 @@ def recover(url: str, member_id: int, acknowledged: Path | None) -> NewGroup:
         database.close()
 
 
+def give_to_directory_owner(url: str, member_id: int, acknowledged: Path | None) -> None:
+    """Give the files of a store to the owner of their directory, so that its member can use what root has written."""
+    if os.geteuid() != 0:
+        return
+    backend = make_backend(url, member_id, StoreOptions(allow_volatile=True))
+    paths = [acknowledged or backend.acknowledged_path]
+    if backend.url.get_backend_name() == "sqlite":
+        paths.append(Path(str(backend.url.database)))
+    for path in paths:
+        owner = path.parent.stat()
+        for file in path.parent.glob(f"{glob.escape(path.name)}*"):
+            os.lchown(file, owner.st_uid, owner.st_gid)
+
+
 def _new_group(reading: LoadedStore) -> NewGroup:
     position = reading.position
     _, configuration_index = newest_configuration(reading)
     incarnation = str(uuid.uuid4())
     member = replace(position.member, group_id=str(uuid.uuid4()), incarnation=incarnation, quarantine="")
     configuration = configuration_of([replace(only_member(reading), incarnation=incarnation)], configuration_index)
-    entry = Entry(
-        position.last_index + 1,
-        position.hard_state.current_term + TERMS,
-        EntryKind.CONFIG,
-        time.time_ns() // MILLISECOND,
-        encode_configuration(configuration),
-    )
-    return NewGroup(member, entry, position.mark.applied_index)
+    term, now_ms = position.hard_state.current_term + TERMS, time.time_ns() // MILLISECOND
+    state = restored(_after_whole_log(reading), term, now_ms)
+    entry = Entry(state.mark.applied_index + 1, term, EntryKind.CONFIG, now_ms, encode_configuration(configuration))
+    return NewGroup(member, state, entry)
+
+
+def _after_whole_log(reading: LoadedStore) -> Machine:
+    """Return the state after the last entry: the lost members may have committed it."""
+    machine = Machine(reading.position.mark, reading.tables)
+    for entry in reading.entries:
+        if entry.index > machine.mark.applied_index:
+            try:
+                command = decode_entry(entry)
+            except UnknownCommand:  # A running member skips it too.
+                command = None
+            machine.apply(entry.index, entry.term, entry.stamp_ms, command)
+    return machine
 
 
 def _rewrite(connection: sa.Connection, statements: Statements, reading: LoadedStore, group: NewGroup) -> None:
-    position, log = reading.position, tables.raft_log
-    connection.execute(log.delete().where(log.c.log_index > position.last_index))
-    connection.execute(log.delete().where(log.c.log_index <= position.log_mark.index))
-    insert_row(connection, log, entry_row(group.entry))
-    vote = HardState(group.entry.term, NO_MEMBER, position.hard_state.promise_max_ns)
-    for table, row in (
-        (tables.raft_vote, vote_row(vote)),
-        (tables.raft_mark, statements.mark_row(position.mark, position.log_mark)),
-    ):
+    mark, vote = group.state.mark, HardState(group.entry.term, NO_MEMBER, reading.position.hard_state.promise_max_ns)
+    content = {tables.STATE_TABLES[name]: rows for name, rows in group.state.tables().items()}
+    content[tables.raft_log] = [entry_row(group.entry)]
+    content[tables.raft_vote] = [(1, *vote_row(vote))]
+    content[tables.raft_mark] = [(1, *statements.mark_row(mark, LogMark(mark.applied_index, mark.applied_term)))]
+    for table, rows in content.items():
         connection.execute(table.delete())
-        insert_row(connection, table, (1, *row))
+        for row in rows:
+            insert_row(connection, table, row)
     member = group.member
     connection.execute(
         tables.raft_member.update().values(

@@ -117,7 +117,7 @@ local function supersedes(report, route, all_have_leader)
     elseif report.epoch == route.epoch then
         return report.standing ~= "unverified"
     end
-    -- If no gateway of a working group has the epoch, the group was restored from a backup.
+    -- If no gateway of a working group has the epoch, the group was created anew, without a backup.
     return report.epoch > route.epoch or all_have_leader
 end
 

@@ -200,9 +200,15 @@ class NodeState:
         return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
 
     def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
-        """Apply new directory entries; one of an older epoch never replaces a newer one."""
+        """Apply new directory entries, all of them if `first`; one of an older epoch never replaces a newer one."""
+        primaries = tuple(primaries)
         if first:
             self.synced.add("primaries")
+            # The entries of a restored group are withheld until they are published again.
+            for cluster_id in self.primaries.keys() - {primary.cluster_id for primary in primaries}:
+                del self.primaries[cluster_id]
+                self.publications += 1
+                self._versions[cluster_id] += 1
         for primary in primaries:
             known = self.primaries.get(primary.cluster_id)
             if known is None or known.epoch <= primary.epoch:

@@ -137,7 +137,8 @@ class DurabilityKeeper:
         schedule, is_settled = self._schedules[cluster_id], False
         schedule.due_s = math.inf
         try:
-            is_settled = await self._check(self._state.primaries[cluster_id], schedule)
+            primary = self._state.primaries.get(cluster_id)
+            is_settled = primary is not None and await self._check(primary, schedule)
         except (JournalRefused, JournalUnavailable) as error:
             log.info("recovery.durability_not_stored", extra={"cluster": cluster_id, "problem": str(error)})
         except Exception:  # What one server reports must not end the checks of other clusters.

@@ -27,12 +27,15 @@ from services.consensus.core.raft.model import (
     decode_configuration,
     encode_configuration,
 )
+from services.consensus.core.state.commands import GrantLease, encode_command
 from services.consensus.core.state.rows import LEASES, put
 from services.consensus.rescue import main
 from services.consensus.store_writes import StoreWrite
-from tests.contract.store.conftest import BOOTED, GROUP, IDENTITY, LEASE, Database, entries
+from tests.contract.store.conftest import BOOTED, GROUP, IDENTITY, LEASE, Database, entries, entry
+from tests.support.other_user import NOBODY, needs_root
 
 MARK = structs.replace(BOOTED, applied_index=3, applied_term=4)
+ENDED_LEASE = (*LEASE[:-1], 0)
 SMALLER = GROUP.without(3, 1)
 
 
@@ -134,10 +137,10 @@ def test_recovered_store_leads_a_group_of_its_own(database: Database, rescue: Re
     assert state.group_id == told["group_id"] != old.group_id
     assert state.incarnation == told["incarnation"] != old.incarnation
     assert state.hard_state == HardState(1_007, 0, 300_000_000)
-    assert state.entries[:-1] == old.entries
-    assert (state.mark, state.tables) == (old.mark, old.tables)
-    config = state.entries[-1]
-    assert (config.index, config.term, config.kind) == (7, 1_007, EntryKind.CONFIG)
+    assert state.tables[LEASES] == [ENDED_LEASE]
+    (config,) = state.entries
+    assert (config.index, config.term, config.kind) == (state.mark.applied_index + 1, 1_007, EntryKind.CONFIG)
+    assert config.index > config.stamp_ms
     members = decode_configuration(config.data)
     assert (members.voters, members.previous_index) == ((1,), 5)
     assert members.members[0].incarnation == state.incarnation
@@ -179,8 +182,15 @@ def test_recovery_goes_on_with_what_can_be_trusted(
     code, told, _ = rescue("recover", "--i-accept-loss")
     assert (code, told["last_index"]) == (0, last_index)
     _, state = database.load()
-    assert (state.quarantine, state.entries[-1].index) == ("", last_index + 1)
-    assert state.tables[LEASES] == [LEASE]
+    assert (state.quarantine, state.tables[LEASES]) == ("", [ENDED_LEASE])
+
+
+def test_recovery_keeps_entries_that_were_not_applied_yet(database: Database, rescue: Rescue) -> None:
+    store, _ = database.load()
+    store.write(StoreWrite(1, HardState(2), None, (entry(2, 2, encode_command(GrantLease("other", 1, "s1"))),)))
+    database.close()
+    rescue("recover", "--i-accept-loss")
+    assert [name for name, *_ in database.load()[1].tables[LEASES]] == ["other"]
 
 
 def test_recovery_of_a_store_in_use_is_refused(database: Database, rescue: Rescue) -> None:
@@ -243,6 +253,23 @@ class TestBackup:
         assert rescue("recover", "--i-accept-loss")[0] == 0
         assert database.load()[1].quarantine == ""
         database.close()
+
+    def test_copy_is_quarantined_on_a_host_that_knows_no_newer_state(self, database: Database, rescue: Rescue) -> None:
+        fill(database)
+        target = database.directory / "copy.db"
+        rescue("backup", "--to", str(target))
+        database.close()
+        target.replace(database.directory / "consensus.db")
+        assert "this store is a backup" in database.load()[1].quarantine
+        database.close()
+
+    @needs_root
+    def test_recovery_by_root_leaves_the_files_to_the_member(self, database: Database, rescue: Rescue) -> None:
+        fill(database)
+        database.close()
+        os.chown(database.directory, NOBODY, NOBODY)
+        assert rescue("recover", "--i-accept-loss")[0] == 0
+        assert {file.stat().st_uid for file in database.directory.iterdir()} == {NOBODY}
 
     def test_nothing_is_overwritten(self, database: Database, rescue: Rescue) -> None:
         fill(database)

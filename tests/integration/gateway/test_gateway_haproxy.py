@@ -142,7 +142,7 @@ async def test_added_replica_is_promoted_and_stays_the_primary_through_restarts_
             assert await eventually(site.writer.reaches, within=20) == added
 
 
-async def test_older_epoch_is_accepted_from_a_restored_group() -> None:
+async def test_older_epoch_is_accepted_from_a_group_that_was_created_anew() -> None:
     async with _site() as site:
         for server, epoch in ((site.servers[1], 7), (site.servers[0], 2)):
             for node in site.nodes:

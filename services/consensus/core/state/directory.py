@@ -2,19 +2,23 @@
 
 The epoch of a cluster increases by one with every change, so that clients can ignore older answers. A discovered
 primary replaces only the entry that discovery had read, never one that a recovery has written in the meantime.
+
+After a restore, the entries from before it are unconfirmed. No reader sees them, so their clusters count as not
+published until recovery has read the servers and published a primary. That entry inherits alias and former primaries.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from services.consensus.core.state.commands import PublishPrimary
-from services.consensus.core.state.rows import PRIMARIES, Change, ChangeIndex, Record, Row, RowsOf, Value, put
+from services.consensus.core.state.rows import PRIMARIES, RESTORES, Change, ChangeIndex, Record, Row, RowsOf, Value, put
+from services.shared.topology.instance import is_endpoint
 
 MAX_FORMER: Final = 8
 
@@ -32,7 +36,7 @@ class PublishedPrimary(Record, frozen=True):
     """The primary of one cluster.
 
     Attributes:
-        epoch: Increases by one with every change.
+        epoch: Increases with every change: by one, or by more after a restore.
         publish_ms: When it was published, Unix milliseconds of the state machine's time (T4).
         recovery_id: Recovery that promoted it; empty = discovered.
         former: Its predecessors, newest first, at most `MAX_FORMER`.
@@ -61,11 +65,28 @@ class PublishedPrimary(Record, frozen=True):
         return super().from_row(*before, json.loads(former), log_index)
 
 
+class Restore(Record, frozen=True):
+    """The last restore of the group.
+
+    Attributes:
+        log_index: Where the log continued; 0 = the group was never restored.
+        first_epoch: Lowest epoch of the primaries that are published since.
+    """
+
+    log_index: int = 0
+    first_epoch: int = 1
+
+
 class PrimaryDirectory:
     """The primaries of all clusters."""
 
-    def __init__(self, primaries: Iterable[PublishedPrimary] = ()) -> None:
-        self._primaries = {primary.cluster_id: primary for primary in primaries}
+    def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
+        self._restore = next((Restore.from_row(*row) for _, *row in rows.get(RESTORES, ())), Restore())
+        self._primaries: dict[str, PublishedPrimary] = {}
+        self._unconfirmed: dict[str, PublishedPrimary] = {}
+        for primary in (PublishedPrimary.from_row(*row) for row in rows.get(PRIMARIES, ())):
+            entries = self._unconfirmed if primary.log_index < self._restore.log_index else self._primaries
+            entries[primary.cluster_id] = primary
         newest = max((primary.log_index for primary in self._primaries.values()), default=0)
         self._changes: ChangeIndex[str] = ChangeIndex(known_from=newest)
 
@@ -102,8 +123,16 @@ class PrimaryDirectory:
         touched = self._changes.since(log_index)
         return self.all() if touched is None else [self._primaries[cluster_id] for cluster_id in touched]
 
+    def next_epoch(self) -> int:
+        """Return an epoch above those of all clusters."""
+        return max((self._restore.first_epoch, *(primary.epoch + 1 for primary in self._primaries.values())))
+
     def rows(self) -> dict[str, Sequence[Row]]:
-        return {PRIMARIES: RowsOf(tuple(self._primaries.values()), lambda primary: primary.to_row())}
+        entries = (*self._primaries.values(), *self._unconfirmed.values())
+        return {
+            PRIMARIES: RowsOf(entries, lambda primary: primary.to_row()),
+            RESTORES: (self._restore.to_row(1),) if self._restore.log_index else (),
+        }
 
     def publish(self, index: int, now_ms: int, command: PublishPrimary) -> tuple[tuple[Change, ...], PublishedPrimary]:
         """Publish a primary and return the resulting entry, which stays if the server is the same."""
@@ -112,16 +141,18 @@ class PrimaryDirectory:
             return (), before
         if before is not None and not command.recovery_id and before.epoch != command.replaced_epoch:
             return (), before
+        unconfirmed = self._unconfirmed.pop(command.cluster_id, None)
         primary = PublishedPrimary(
             cluster_id=command.cluster_id,
-            alias=command.alias,
+            # Without a name, a cluster keeps the endpoint of its first primary as its alias.
+            alias=unconfirmed.alias if unconfirmed and is_endpoint(command.alias) else command.alias,
             host=command.host,
             port=command.port,
             server_uuid=command.server_uuid,
-            epoch=1 if before is None else before.epoch + 1,
+            epoch=self._restore.first_epoch if before is None else before.epoch + 1,
             publish_ms=now_ms,
             recovery_id=command.recovery_id,
-            former=() if before is None else _former_after(before),
+            former=_former_primaries(before or unconfirmed, command),
             log_index=index,
         )
         self._primaries[primary.cluster_id] = primary
@@ -134,6 +165,10 @@ def _same_server(before: PublishedPrimary, command: PublishPrimary) -> bool:
     return published == (command.host, command.port, command.server_uuid)
 
 
-def _former_after(before: PublishedPrimary) -> tuple[FormerPrimary, ...]:
+def _former_primaries(before: PublishedPrimary | None, command: PublishPrimary) -> tuple[FormerPrimary, ...]:
+    if before is None:
+        return ()
+    if _same_server(before, command):
+        return before.former
     ended = FormerPrimary(before.host, before.port, before.server_uuid, before.epoch)
     return (ended, *before.former)[:MAX_FORMER]

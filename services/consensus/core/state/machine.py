@@ -70,7 +70,6 @@ from services.consensus.core.state.rows import (
     ACKNOWLEDGEMENTS,
     AUDIT,
     LEASES,
-    PRIMARIES,
     RECOVERIES,
     REQUESTS,
     STEPS,
@@ -135,7 +134,7 @@ class Machine:
         self.mark = mark
         self.leases = LeaseTable(LeaseGrant.from_row(*row) for row in rows.get(LEASES, ()))
         self.journal = Journal(_recoveries(rows))
-        self.directory = PrimaryDirectory(PublishedPrimary.from_row(*row) for row in rows.get(PRIMARIES, ()))
+        self.directory = PrimaryDirectory(rows)
         self.registry = Registry(rows)
         self.group = GroupTable(rows)
         self.replacements = ReplacementTable(rows)
