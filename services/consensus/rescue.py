@@ -11,7 +11,7 @@
         a new group id, a new incarnation, a row in the audit, automatic recovery off. The member must be stopped.
         Without `--i-accept-loss` it prints what would be done, changes nothing and exits with 64.
 
-`--store` can be omitted if PRIMACY_CONSENSUS_STORE_URL is set, so that no password shows in the list of processes.
+Without `--store`, the settings of this node name the store and the acknowledged file.
 
 Exit codes: 0 success, 2 invalid arguments, 64 the loss was not accepted, 74 the store is damaged, 75 the database
 cannot be reached, 78 the store or the target must not be used (another process uses it, the file exists). With
@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from services.consensus.ports import EXIT_STORE, EXIT_STORE_LOST, StoreError, StoreLost, StoreRefused
+from services.consensus.settings import ConsensusSettings
 from services.consensus.store.rescue import (
     TERMS,
     copy_store,
@@ -38,9 +39,10 @@ from services.consensus.store.rescue import (
     read_only,
     recover,
 )
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.settings import load_settings
 from services.shared.runtime.values import EXIT_CONFIG
 
-_STORE_URL: Final = "PRIMACY_CONSENSUS_STORE_URL"
 EXIT_NOT_ACCEPTED: Final = 64
 """Exit code of `recover` when the loss was not accepted (sysexits.h, EX_USAGE)."""
 
@@ -48,6 +50,10 @@ EXIT_NOT_ACCEPTED: Final = 64
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return the exit code."""
     given = _parser().parse_args(arguments)
+    if given.store is None:
+        settings = load_settings(ConsensusSettings, os.environ)
+        given.store = settings.store_of(Service.CONSENSUS)
+        given.acknowledged_file = given.acknowledged_file or settings.acknowledged_file
     try:
         code, report = _COMMANDS[given.command](given)
     except StoreError as error:
@@ -112,8 +118,7 @@ def _parser() -> argparse.ArgumentParser:
         ("recover", "Make a store the only member of a new group, after a majority was lost for good."),
     ):
         command = commands.add_parser(name, help=what, description=what)
-        url = os.environ.get(_STORE_URL)
-        command.add_argument("--store", required=not url, default=url, metavar="URL", help=f"default: {_STORE_URL}")
+        command.add_argument("--store", metavar="URL", help="default: that of this node")
         command.add_argument("--output", choices=("text", "json"), default="text")
         command.add_argument("--acknowledged-file", type=Path, help="file named by PRIMACY_CONSENSUS_ACKNOWLEDGED_FILE")
         if name == "backup":

@@ -82,6 +82,8 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "token": "access:app",
         "notify": "recoveries:notify",
         "consensus": "consensus:consensus",
+        "backup": "backup:backup",
+        "wait": "status:wait",
         "health": "status:health",
         "host": "host:app",
     },

@@ -88,6 +88,13 @@ class Host:
             if service not in self._processes or not self._processes[service].running:
                 self._processes[service] = ForkedProcess(f"services.{service.label}", self.environment, self.directory)
 
+    def stop(self) -> None:
+        """End all services as systemd does, and wait for them."""
+        for process in self._processes.values():
+            process.signal(signal.SIGTERM)
+        while self._processes:
+            self._processes.popitem()[1].wait(_WITHIN_S)
+
     def kill(self, *services: Service) -> None:
         """End the services, by default all, as a power cut would."""
         for service in services or Service:

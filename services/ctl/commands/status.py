@@ -1,17 +1,19 @@
-"""`primacy status` and `health`: overall health, and the health of one service for containers and load balancers."""
+"""`primacy status`, `wait` and `health`: the health of everything, of the nodes, and of one service."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
+import time
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2 as pb
 
-from services.ctl.arguments import OnlyClusterArgument, parse_seconds
+from services.ctl.arguments import OnlyClusterArgument, WaitTimeoutOption, parse_seconds
 from services.ctl.client import (
     DISCOVERY,
     GET_STATUS,
@@ -26,7 +28,7 @@ from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_hea
 from services.ctl.nodes import NodeAddress, Service
 from services.ctl.output import OutputFormat, all_pages, json_line
 from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
-from services.ctl.text import enum_code
+from services.ctl.text import enum_code, good, line
 from services.ctl.views.status import (
     NodeStatus,
     health_lines,
@@ -51,6 +53,8 @@ async def _gateway_health(endpoint: str, timeout_s: float, settings: CtlSettings
     return await asyncio.to_thread(http_health, endpoint, timeout_s, tls)
 
 
+_POLL_S: Final = 0.5
+_ABOUT_NODES: Final = (Condition.TYPE_QUORUM, Condition.TYPE_SERVICES)
 _GET_PROBES: Final = DISCOVERY.call(lambda stub: stub.GetDiscoveryStatus, discovery_pb2.GetDiscoveryStatusRequest())
 
 
@@ -100,6 +104,36 @@ async def _get_health(suite: Suite, cluster: str) -> pb.GetHealthResponse:
         return page
 
     return await all_pages(get_page, pb.GetHealthRequest(cluster=cluster))
+
+
+@command()
+async def wait(session: CommandSession, wait_timeout: WaitTimeoutOption = "2m") -> None:
+    """Wait until all services of all nodes are serving, and the group has a leader.
+
+    Run it before and after you stop a node. Unlike `primacy status`, it ignores the clusters, and accepts nodes of
+    different releases. Exit code 4 if the time runs out.
+    """
+    deadline, reported = time.monotonic() + parse_seconds(wait_timeout), ""
+    while problem := await _problem_of_nodes(session.suite):
+        if time.monotonic() >= deadline:
+            raise CtlError(f"after {wait_timeout}, {problem}; see `primacy status --full`", Exit.UNAVAILABLE)
+        if problem != reported:
+            session.show_progress(line(f"waiting: {problem}"))
+            reported = problem
+        await asyncio.sleep(_POLL_S)
+    session.show(lambda: [line(good("all nodes are serving"))], {"serving": True})
+
+
+async def _problem_of_nodes(suite: Suite) -> str:
+    """Return the first problem; empty = none. Every node is asked, because its peers may not know that it restarted."""
+    call = HEALTH.call(lambda stub: stub.GetHealth, pb.GetHealthRequest(page_size=1))
+    for result in await suite.every(call, await known_nodes(suite)):
+        if result.value is None:
+            return str(result.error)
+        for condition in result.value.fleet.conditions:
+            if condition.type in _ABOUT_NODES and condition.status != Condition.STATUS_TRUE:
+                return condition.evidence
+    return ""
 
 
 def _json(status: NodeStatus) -> dict[str, object]:

@@ -93,8 +93,6 @@ async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path:
             member.kill()
         store = ("--store", f"sqlite:///{survivor.database}")
 
-        copied = await primacy("consensus", "backup", str(tmp_path / "copy.db"), *store)
-        assert (copied.code, copied.err) == (0, "")
         looked = await primacy("consensus", "inspect", *store, "--output", "json")
         assert json.loads(looked.out)["member_id"] == survivor.member_id
         refused = await primacy("consensus", "recover", *store)

@@ -1,0 +1,248 @@
+"""The commands of the pages on upgrade, passwords, replacement and backup, while an application writes through HAProxy.
+
+Hosts are directories of this machine, so the test stops and starts their services where a page calls systemd or apt.
+`make test-install` upgrades real packages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
+from services.shared.runtime.nodes import Service
+from tests.support.eventually import eventually
+from tests.support.hosts import Host, Hosts, hosts_in
+from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.lab.haproxy import HaProxy, RoutedWriter
+from tests.support.lab.ports import ports_in_a_row
+
+pytestmark = pytest.mark.timeout(900)
+
+PAGES: Final = Path(__file__).parents[3] / "docs/how-to"
+WITHIN_S: Final = 120
+
+
+def blocks(page: str) -> list[str]:
+    return re.findall(r"^```(?:sh|sql)\n(.*?)^```", (PAGES / page).read_text(encoding="utf-8"), re.M | re.S)
+
+
+@dataclass
+class Operator:
+    """Runs the blocks of a page; `values` replace the examples in them."""
+
+    fleet: Fleet
+    primary: LabInstance
+    nodes: list[Host]
+    values: dict[str, str] = field(default_factory=dict)
+
+    async def shell(self, host: Host, block: str) -> str:
+        """Run the commands on a host, and return their output."""
+        block = self._filled_in(block).replace("/etc/primacy", str(host.config_file.parent))
+        return "".join([await self._command(host, line) for line in block.splitlines()])
+
+    async def sql(self, block: str) -> None:
+        await self.primary.execute(*self._filled_in(block).split(";\n")[:-1])
+
+    async def eventually(self, host: Host, block: str) -> str:
+        """Repeat commands until they succeed."""
+
+        async def attempt() -> str:
+            return await self.shell(host, block) or "no output"
+
+        return await eventually(attempt, within=WITHIN_S)
+
+    async def published(self, host: Host) -> Any:
+        """Wait until a node publishes the primary, and return the entry."""
+
+        async def entry() -> Any:
+            primaries = (await host.json("primaries")).get("primaries", ())
+            return next((entry for entry in primaries if entry["endpoint"] == self.primary.endpoint), None)
+
+        return await eventually(entry, within=WITHIN_S, message=host.logs)
+
+    def _filled_in(self, block: str) -> str:
+        examples = "|".join(map(re.escape, self.values)) or "$^"
+        return re.sub(examples, lambda example: self.values[example[0]], block)
+
+    async def _command(self, host: Host, line: str) -> str:
+        match shlex.split(line):
+            case ["systemctl", "stop", "primacy.target"]:
+                await asyncio.to_thread(host.stop)
+            case ["systemctl", "enable", "--now", "primacy.target"]:
+                host.start()
+            case ["apt", "install", *_]:
+                await asyncio.to_thread(host.stop)
+                host.start()
+            case ["primacy", "join", _, "--site", _, "--token", token, *options]:
+                await host.join(self.nodes[0], token, *options)
+            case ["primacy", *arguments]:
+                done = await host.run(*arguments)
+                assert done.code == 0, f"{line}: {done}"
+                return done.out
+            case _:
+                await asyncio.to_thread(subprocess.run, ("bash", "-ec", line), check=True)
+        return ""
+
+
+@dataclass
+class Application:
+    """Writes through HAProxy."""
+
+    proxy: HaProxy
+    writer: RoutedWriter
+
+    async def reaches(self, server: LabInstance) -> None:
+        """Wait until the server acknowledges a further write."""
+        count = len(self.writer.acknowledged)
+        await eventually(
+            lambda: any(port == server.port for _, port in self.writer.acknowledged[count:]),
+            within=WITHIN_S,
+            message=lambda: self.proxy.log,
+        )
+
+    @contextlib.asynccontextmanager
+    async def undisturbed(self, primary: LabInstance) -> AsyncIterator[None]:
+        """Check that HAProxy routes to one primary, and to no other, during the whole block."""
+        await self.reaches(primary)
+        start = len(self.proxy.log)
+        yield
+        await self.reaches(primary)
+        assert "shop_primary" not in self.proxy.log[start:]
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[Hosts]:
+    with hosts_in(tmp_path) as created:
+        yield created
+
+
+@contextlib.asynccontextmanager
+async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tuple[Operator, Application]]:
+    first, *others = nodes = [hosts.new(name) for name in names]
+    first.configure('mysql = { replication_user = "repl", replication_password_file = "replication_password" }\n')
+    accounts = fleet.credentials.management, fleet.credentials.reader, fleet.credentials.replication
+    for name, account in zip(("password", "reader_password", "replication_password"), accounts, strict=True):
+        first.config_file.with_name(name).touch(mode=0o600)
+        first.config_file.with_name(name).write_text(account.password)
+    for host, token in zip(others, await first.init(*fleet.endpoints), strict=False):
+        await host.join(first, token)
+    operator = Operator(fleet, fleet.primary, nodes)
+    await operator.published(first)
+    await operator.eventually(first, f"primacy name set {fleet.primary.endpoint} shop")
+    # On a busy machine, neither a gateway nor recovery may give up on a slow server.
+    await operator.eventually(first, "primacy policy set shop --failure-timeout 1m --reason test")
+
+    directory, port = first.directory.parent, ports_in_a_row(3)
+    (directory / "haproxy.pem").write_bytes(first.keys.certificate.read_bytes() + first.keys.key.read_bytes())
+    shutil.copy(first.keys.authority, directory / "ca.pem")
+    tls = f" ssl verify required ca-file {directory}/ca.pem crt {directory}/haproxy.pem"
+    gateways = Gateways(tuple(node.address.endpoint(Service.GATEWAY) for node in nodes), port + 2, tls)
+    cluster = RoutedCluster("shop", tuple((server.host, server.port) for server in fleet))
+    text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
+    async with HaProxy(text, directory) as proxy:
+        with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
+            yield operator, Application(proxy, writer)
+
+
+async def upgrade(operator: Operator) -> None:
+    (commands,) = blocks("upgrade.md")
+    for node in operator.nodes:
+        await operator.shell(node, commands)
+
+
+async def rotate_passwords(operator: Operator, flavor: Flavor) -> None:
+    add_mysql, add_mariadb, files, remove_mysql, remove_mariadb, check = blocks("rotate-passwords.md")
+    old = operator.fleet.credentials
+    operator.values = {"10.%": "%", "'OLD'": f"'{old.management.password}'", "OLD_READER": old.reader.password}
+    await operator.sql(add_mysql if flavor is Flavor.MYSQL else add_mariadb)
+    for node in operator.nodes:
+        await operator.shell(node, files)
+    await operator.sql(remove_mysql if flavor is Flavor.MYSQL else remove_mariadb)
+    await operator.eventually(operator.nodes[0], check)
+
+
+async def replace_node(operator: Operator, hosts: Hosts) -> None:
+    invite, join = blocks("replace-node.md")
+    lost = operator.nodes.pop(1)
+    lost.kill()
+    (token,) = re.findall(r"primacy_join_[\w-]+", await operator.eventually(operator.nodes[0], invite))
+    operator.values = {"TOKEN": token}
+    operator.nodes.append(hosts.new(lost.name, lost.address))
+    await operator.eventually(operator.nodes[-1], join)  # It is refused until the leader has missed the lost node.
+
+
+async def switch_over(operator: Operator, successor: LabInstance) -> Any:
+    """Return the new entry of the directory."""
+    await operator.eventually(operator.nodes[0], "primacy status shop")
+    await operator.shell(operator.nodes[0], f"primacy switchover shop --to {successor.endpoint} --timeout 1m")
+    operator.primary = successor
+    return await operator.published(operator.nodes[0])
+
+
+@pytest.mark.mysql
+async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab, hosts: Hosts, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    back_up, _, unpack, recover, check = blocks("backup.md")
+    async with installed(fleet, hosts, "db-a", "db-b", "db-c") as (operator, application):
+        first, archive = operator.nodes[0], {"/backup": str(tmp_path)}
+        async with application.undisturbed(fleet["p"]):
+            await rotate_passwords(operator, Flavor.MYSQL)
+            await upgrade(operator)
+            await replace_node(operator, hosts)
+            operator.values = archive
+            await operator.shell(first, back_up)
+        assert "File exists" in (await first.run("backup", str(tmp_path / "primacy.tar"))).err
+        assert (tmp_path / "primacy.tar").stat().st_mode & 0o077 == 0
+        before = await switch_over(operator, fleet["r1"])
+
+        async with application.undisturbed(fleet["r1"]):
+            for node in operator.nodes:
+                node.kill()
+            shutil.rmtree(first.directory)
+            await operator.shell(first, unpack + recover)
+            after = await operator.published(first)
+            await operator.eventually(first, check)
+            for lost in operator.nodes[1:]:
+                await hosts.new(lost.name, lost.address).join(first, await first.invite())
+        assert (after["cluster_id"], after["alias"]) == (before["cluster_id"], "shop")
+        assert all(int(after[number]) > int(before[number]) for number in ("epoch", "log_index"))
+        assert [former["endpoint"] for former in after["former"]] == [fleet["p"].endpoint]
+
+        await operator.eventually(first, "primacy status")
+        fleet["r1"].kill()
+        await eventually(lambda: len(application.writer.servers()) == 3, within=WITHIN_S, message=first.logs)
+        assert application.writer.servers()[:2] == [fleet["p"].port, fleet["r1"].port]
+
+
+@pytest.mark.mariadb
+async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(lab: Lab, hosts: Hosts) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB)
+    _, inspect, _, recover, check = blocks("backup.md")
+    async with installed(fleet, hosts, "db-a") as (operator, application):
+        (node,) = operator.nodes
+        async with application.undisturbed(fleet["p"]):
+            await rotate_passwords(operator, Flavor.MARIADB)
+            before = await operator.published(node)
+            await operator.shell(node, inspect + recover)
+            assert int((await operator.published(node))["epoch"]) > int(before["epoch"])
+            await operator.eventually(node, check)
+
+        await operator.shell(node, inspect)
+        fleet["p"].kill()
+        await operator.shell(node, recover)
+        assert (await node.json("primaries"))["primaries"] == []
+        failover = await node.run("failover", "shop", "--to", fleet["r1"].endpoint, "--timeout", "1m")
+        assert failover.code in (0, 5), failover
+        await application.reaches(fleet["r1"])
+        assert f"shop_primary/{fleet['p'].endpoint} is going DOWN" in application.proxy.log, "`undisturbed` reads this"
