@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs format lint lint-api breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -78,6 +78,9 @@ default-lab: setup
 docs: setup ## Generate the reference pages: settings, commands, API; wrap the prose of the others
 	@$(PYTHON) -m docs.reference.generate
 	@$(PYTHON) -m docs.reference.wrap
+
+site: $(UV) ## Build the documentation site into build/site; a broken link or anchor fails
+	@echo "==> mkdocs"; NO_MKDOCS_2_WARNING=1 $(UV) run --quiet --locked --isolated --only-group site mkdocs build
 
 format: setup ## Format the code
 	@$(BIN)/ruff format .
@@ -174,11 +177,15 @@ fuzz: MINUTES = 10
 fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10
 	@$(PYTHON) -m tests.fuzz --minutes $(MINUTES)
 
+release-stores: setup default-lab ## Keep the stores of this version as test data for later versions; `make release` does that
+	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.support.release_stores
+
 release: setup ## Make a release: make release VERSION=1.0.0 (changelog, commit, tag, wheels in dist/)
 	@[[ "$(VERSION)" =~ ^[0-9]+\.[0-9]+\.[0-9]+$$ ]] || { echo "VERSION=1.2.3" >&2; exit 2; }
 	@test -z "$$(git status --porcelain)" || { echo "commit your changes first" >&2; exit 1; }
 	@grep -qx '## Unreleased' CHANGELOG.md || { echo "list the changes under '## Unreleased' in CHANGELOG.md first" >&2; exit 1; }
 	@$(UV) version --quiet --frozen $(VERSION) && $(UV) version --quiet --frozen --project protos $(VERSION) && $(UV) lock --quiet
+	@$(MAKE) --no-print-directory release-stores
 	@sed -i "s/^## Unreleased$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
 	@git add --all && git commit --quiet --message "Release $(VERSION)" && git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)"
 	@rm -rf dist && $(UV) build --quiet --wheel --out-dir dist && $(UV) build --quiet --wheel --out-dir dist protos

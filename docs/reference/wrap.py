@@ -15,7 +15,7 @@ WRITTEN_PAGES: Final = tuple(
     page for page in sorted(_ROOT.glob("docs/*/*.md")) if not page.read_text("utf-8").startswith(GENERATED_MARK)
 )
 """The pages in the folders of `docs/` that are not generated."""
-PAGES: Final = (*sorted(_ROOT.glob("*.md")), *WRITTEN_PAGES)
+PAGES: Final = (*sorted(_ROOT.glob("*.md")), _ROOT / "docs/index.md", *WRITTEN_PAGES)
 WIDTH: Final = 120
 
 _OTHER: Final = re.compile(r"\||#|<|!\[| {4,}(?![-*] )|\s*$")

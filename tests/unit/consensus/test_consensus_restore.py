@@ -42,7 +42,7 @@ def test_entries_are_withheld_until_each_is_published_again() -> None:
     publish(old, "db9", cluster_id="c2")
     new = restore(old)
     directory = new.machine.directory
-    assert directory.all() == directory.changed_since(0) == ()
+    assert [*directory.all(), *directory.changed_since(0)] == []
     assert directory.find("c1") is directory.find("db1:3306") is directory.find_server("db1:3306") is None
 
     confirmed = publish(new, "db1")

@@ -1,0 +1,83 @@
+# `make site`. A broken link or anchor, and a page that is missing in `nav`, fail the build.
+site_name: primacy
+site_dir: build/site
+strict: true
+use_directory_urls: false  # The site also works without a web server, except for its search.
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+exclude_docs: |
+  *.py
+  __pycache__/
+hooks: [docs/site_hooks.py]
+theme:
+  name: material
+  font: false  # Readers send no requests to other hosts.
+  features: [navigation.tabs, navigation.sections, navigation.footer, search.highlight, content.code.copy]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+markdown_extensions:
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # The anchors of GitHub.
+
+nav:
+  - Home: index.md
+  - Tutorials:
+      - tutorials/getting-started.md
+      - tutorials/staging.md
+  - How-to:
+      - how-to/operations.md
+      - Install:
+          - how-to/install.md
+          - how-to/configure.md
+          - how-to/migrating-from-orchestrator.md
+          - how-to/security.md
+          - how-to/sizing.md
+      - Configure:
+          - how-to/discovery.md
+          - how-to/durability.md
+          - how-to/policies.md
+          - how-to/registry.md
+      - Change servers:
+          - how-to/switchover.md
+          - how-to/rebuild.md
+          - how-to/changes.md
+          - how-to/export.md
+      - Route applications:
+          - how-to/applications.md
+          - how-to/proxysql.md
+          - Key-value stores: how-to/key-value-stores.md
+          - how-to/hooks.md
+      - Monitor:
+          - how-to/console.md
+          - Observability: how-to/observability.md
+          - how-to/alerts.md
+          - how-to/grpcurl.md
+      - Maintain the nodes:
+          - how-to/upgrade.md
+          - how-to/rotate-passwords.md
+          - how-to/replace-node.md
+          - how-to/backup.md
+          - how-to/consensus.md
+  - Concepts:
+      - concepts/architecture.md
+      - concepts/safety.md
+      - concepts/health.md
+      - concepts/analysis.md
+      - concepts/consensus-proof.md
+      - Random faults: concepts/faults.md
+      - concepts/benchmarks.md
+  - Reference:
+      - reference/commands.md
+      - reference/settings.md
+      - reference/accounts.md
+      - reference/api.md
+      - reference/http.md
+      - reference/events.md
+      - reference/consensus-rules.md
+      - reference/compatibility.md

@@ -1,0 +1,87 @@
+"""`make release-stores`: keep the stores of this version in `tests/testdata/stores`, for later versions to read.
+
+A real node takes a real topology through a switchover and a failover. Its API then says what the stores contain.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gzip
+import json
+import sqlite3
+import tempfile
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any, Final
+
+from google.protobuf.json_format import MessageToDict
+from primacy.consensus.v1 import registry_pb2
+
+from tests.support.command_line import primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Lab
+from tests.support.suite import Suite, SuiteNode
+
+STORES: Final = Path(__file__).parents[1] / "testdata/stores"
+"""One directory per release."""
+SERVICES: Final = ("consensus", "discovery")
+
+
+async def _record(directory: Path) -> dict[str, Any]:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1 r2")
+        async with Suite(fleet, directory, nodes=1) as suite:
+            node = suite.node(1)
+            await suite.settled(fleet)
+
+            async def run(command: str) -> None:
+                done = await primacy(*command.split(), "--nodes", str(node.node))
+                assert done.code == 0, done
+
+            await run(f"name set {fleet.primary.endpoint} shop")
+            await run("policy set shop --failure-timeout 8s --reason example")
+            await run(f"switchover shop --to {fleet['r1'].endpoint}")
+            await run("acknowledge --all --comment example")
+            await suite.settled(fleet, primary=fleet["r1"])
+            fleet["r1"].kill()
+
+            async def has_failed_over() -> bool:
+                recoveries = await node.recoveries()
+                return sum(recovery.HasField("end_time") and recovery.epoch > 0 for recovery in recoveries) == 2
+
+            await eventually(has_failed_over, within=120, message=suite.logs)
+            await run("setting set recoveries off --reason example")
+            await run(f"downtime begin {fleet['r2'].endpoint} --for 2h --reason example")
+            return await _content(node)
+
+
+async def _content(node: SuiteNode) -> dict[str, Any]:
+    call = node.registry.WatchRegistry(registry_pb2.WatchRegistryRequest(), timeout=30)
+    registry = await anext(aiter(call))
+    call.cancel()
+    return {
+        "primaries": [MessageToDict(primary) for primary in (await node.primaries()).values()],
+        "recoveries": [MessageToDict(recovery) for recovery in await node.recoveries()],
+        "registry": {kind: value for item in registry.changed for kind, value in MessageToDict(item).items()},
+        "clusters": {endpoint: instance.cluster_id for endpoint, instance in (await node.instances()).items()},
+    }
+
+
+def main() -> None:
+    target = STORES / version("primacy")
+    with tempfile.TemporaryDirectory(prefix="primacy-stores-") as directory:
+        content = asyncio.run(_record(Path(directory)))
+        target.mkdir(parents=True, exist_ok=True)
+        for service in SERVICES:
+            (store,), copy = Path(directory).rglob(f"{service}.db"), Path(directory, "copy")
+            with contextlib.closing(sqlite3.connect(store)) as connection:
+                connection.execute("VACUUM INTO ?", (str(copy),))
+            (target / f"{service}.db.gz").write_bytes(gzip.compress(copy.read_bytes(), mtime=0))
+            copy.unlink()
+    (target / "content.json").write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
+    print(f"wrote {target}")
+
+
+if __name__ == "__main__":
+    main()
