@@ -266,8 +266,8 @@ class ServiceSettings(BaseSettings):
         """Return why nothing may be served at an address with these settings; empty = it may."""
         if self.tls_enabled and self.roles_file is None:
             return (
-                "with TLS roles_file is needed: no certificate has a role without it, that of a node neither; "
-                '`primacy certs` makes one, such as {"node": ["node1", "node2", "node3"], "admin": ["ann"]}'
+                "with TLS roles_file is needed; `primacy init` and `primacy certs` make one. It contains {} if the "
+                'certificates carry their roles, else lists such as {"node": ["node1", "node2"], "admin": ["ann"]}'
             )
         if not self.tls_enabled and not is_loopback(host_port) and not self.allow_plaintext:
             return (

@@ -191,7 +191,7 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
 
 
 @pytest.mark.parametrize("offered", ["own", "genuine", "both", "hidden"])
-async def test_secret_is_not_sent_to_another_authority(tmp_path: Path, offered: str) -> None:
+async def test_no_other_authority_is_trusted(tmp_path: Path, offered: str) -> None:
     genuine, hostile = (Authority.create(tmp_path / name) for name in ("genuine", "hostile"))
     genuine_pem, hostile_pem = ((authority.directory / "ca.pem").read_bytes() for authority in (genuine, hostile))
     bundle = {
@@ -200,7 +200,7 @@ async def test_secret_is_not_sent_to_another_authority(tmp_path: Path, offered: 
         "both": genuine_pem + hostile_pem,
         "hidden": genuine_pem + hostile_pem.replace(b" CERTIFICATE", b" TRUSTED CERTIFICATE"),
     }[offered]
-    certificate = hostile.issue("db-a", ("127.0.0.1",), timedelta(days=1))
+    certificate = (genuine if offered == "hidden" else hostile).issue("db-a", ("127.0.0.1",), timedelta(days=1))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate.cert, certificate.key)
     methods = []
@@ -208,13 +208,21 @@ async def test_secret_is_not_sent_to_another_authority(tmp_path: Path, offered: 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             methods.append((await reader.readuntil(b"\r\n\r\n")).split()[0])
-            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(bundle), bundle))
+            body = bundle
+            if methods[-1] == b"POST":
+                await reader.readuntil(b"}")
+                body = msgspec.json.encode(Enrollment(b""))
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
 
     async with await asyncio.start_server(respond, "127.0.0.1", 0, ssl=context) as server:
         node = NodeAddress("127.0.0.1", server.sockets[0].getsockname()[1] - Service.GATEWAY.value)
-        with pytest.raises(CtlError, match="was not sent"):
-            await asyncio.to_thread(enroll, node, Invitation("join", authority_pin(genuine_pem)), new_key())
-    assert methods == [b"GET"]
+        enrolling = asyncio.to_thread(enroll, node, Invitation("join", authority_pin(genuine_pem)), new_key())
+        if offered == "hidden":  # The attacker has changed the first response, and passes the second request on.
+            assert (await enrolling)[0] == genuine_pem
+        else:
+            with pytest.raises(CtlError, match="was not sent"):
+                await enrolling
+            assert methods == [b"GET"]
 
 
 async def test_interrupted_commands_are_completed_and_no_store_is_overwritten(hosts: Hosts) -> None:

@@ -164,6 +164,7 @@ def test_member_let_in_before_is_refused_once_removed() -> None:
     [
         pytest.param(VIEW, (), {"node3"}, True, id="member-under-a-new-id"),
         pytest.param(VIEW, ("*.new",), {"node4.new"}, True, id="listed"),
+        pytest.param(VIEW, (), {"node4", "primacy:role:node"}, True, id="issued-for-a-node"),
         pytest.param(VIEW, ("*.new",), {"client"}, False, id="not-listed"),
         pytest.param(KnownGroup(), (), {"node4"}, True, id="blank-member-that-lists-nothing"),
         pytest.param(KnownGroup(), ("node?",), {"node4"}, True, id="blank-member-and-listed"),
