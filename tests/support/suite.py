@@ -38,12 +38,14 @@ from services.ctl.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
 from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
 from services.shared.registry.items import FLEET
 from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.values import ALL_SERVICES, CONFIG_VARIABLE
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.forked import ForkedProcess
 from tests.support.lab import Fleet, LabInstance
 from tests.support.lab.ports import ports_in_a_row
+from tests.support.lab.process import ServerProcess
 from tests.support.lab.proxy import TcpProxy
 from tests.support.lab.uplink import Uplink
 from tests.support.registry_items import policy_item
@@ -64,10 +66,11 @@ _ALLOW_ALL: Final = {"PRIMACY_DISCOVERY_ALLOW_INSTANCES": '["*"]'}
 class ServiceProcess:
     """One service of one node."""
 
-    def __init__(self, spec: ProcessSpec, environment: Mapping[str, str]) -> None:
+    def __init__(self, spec: ProcessSpec, environment: Mapping[str, str], *, forked: bool = True) -> None:
         self.spec = spec
+        self._forked = forked
         self._environment = {**spec.environment, **environment}
-        self._process: ForkedProcess | None = None
+        self._process: ForkedProcess | ServerProcess | None = None
 
     @property
     def log(self) -> str:
@@ -93,7 +96,11 @@ class ServiceProcess:
         directory = self.spec.log_file.parent / self.spec.service.label
         directory.mkdir(parents=True, exist_ok=True)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_PREFIX)}
-        self._process = ForkedProcess(self.spec.program[-1], {**inherited, **self._environment}, directory)
+        if self._forked:
+            self._process = ForkedProcess(self.spec.program[-1], {**inherited, **self._environment}, directory)
+        else:
+            variables = (f"{name}={value}" for name, value in {**inherited, **self._environment}.items())
+            self._process = ServerProcess(("env", "-i", *variables, *PYTHON, *self.spec.program), directory=directory)
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal; a no-op when it does not run."""
@@ -259,6 +266,7 @@ class Suite:
         policy: str = "act",
         settings: Mapping[str, str] | None = None,
         default_timers: bool = False,
+        forked: bool = True,
     ) -> None:
         """Prepare a suite that watches a fleet.
 
@@ -271,7 +279,9 @@ class Suite:
             policy: `act` or `observe`.
             settings: Further settings of every service, with their full names.
             default_timers: Elections and leases are as short as in production.
+            forked: False = each service starts its own interpreter, which is slow, but needs the memory of production.
         """
+        self._forked = forked
         self._linked = linked
         self._settings = {**_ALLOW_ALL, **({} if default_timers else _LONG_TIMERS), **(settings or {})}
         directory.mkdir(parents=True, exist_ok=True)
@@ -425,7 +435,7 @@ class Suite:
                 **({} if uplink is None else uplink.environment),
                 f"{prefix}ALLOW_VOLATILE_STORE": "true",  # Test directories may be on tmpfs.
             }
-        return ServiceProcess(spec, environment)
+        return ServiceProcess(spec, environment, forked=self._forked)
 
 
 def free_base_port(nodes: int) -> int:
