@@ -56,7 +56,7 @@ class ChangelogStore:
         Raises:
             StoreUnusable: The file or server does not exist, is damaged or locked, or denies access.
         """
-        return cls(open_store(url, Path(__file__).parent / "migrations", VERSION_TABLE, SCHEMA_VERSION))
+        return cls(open_store(url, METADATA, Path(__file__).parent / "migrations", VERSION_TABLE, SCHEMA_VERSION))
 
     def load(self) -> Past:
         """Return the stored changelog; if it is too long, only the newest changes."""

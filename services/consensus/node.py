@@ -271,9 +271,9 @@ def _metrics(settings: ConsensusSettings) -> MemberMetrics:
 
 
 def _tracing(settings: ConsensusSettings) -> Tracing | None:
-    from services.shared.runtime.tracing import Tracing
+    from services.shared.runtime.telemetry import tracing_of
 
-    return Tracing.of(settings, "consensus")
+    return tracing_of(settings, "consensus")
 
 
 def run_part(part: Coroutine[Any, Any, None], halt: Callable[[int, str], None]) -> asyncio.Task[None]:

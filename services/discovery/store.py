@@ -43,6 +43,8 @@ HISTORY: Final = sa.Table(
     sa.Column("cluster_id", sa.String(36), nullable=False),
     sa.Column("event", sa.LargeBinary(_LARGEST_STATE), nullable=False),
     sa.Column("state", sa.LargeBinary(_LARGEST_STATE), nullable=True),
+    sa.Index("discovery_history_instance", "host", "port", "event_us"),
+    sa.Index("discovery_history_time", "event_us"),
 )
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -168,7 +170,7 @@ class SqlStore:
             StoreUnusable: The file or server does not exist, is damaged or locked, or denies access.
         """
         migrations = Path(__file__).parent / "migrations"
-        return cls(open_store(url, migrations, "discovery_version", SCHEMA_VERSION))
+        return cls(open_store(url, METADATA, migrations, "discovery_version", SCHEMA_VERSION))
 
     def load(self) -> Remembered:
         """Return the stored instances and aliases.

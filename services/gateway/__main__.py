@@ -29,7 +29,7 @@ from services.shared.runtime.nodes import Service
 from services.shared.runtime.peers import Peers
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
-from services.shared.runtime.tracing import Tracing
+from services.shared.runtime.telemetry import tracing_of
 from services.shared.runtime.values import EXIT_CONFIG, config_path
 
 log = logging.getLogger(__name__)
@@ -66,7 +66,7 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
         stack.callback(addresses.close)
         routing = Routing(directory, clusters, addresses)
         authentication = Authentication(settings, listener.port)
-        tracing = Tracing.of(settings, "gateway")
+        tracing = tracing_of(settings, "gateway")
         if tracing is not None:
             stack.callback(tracing.close)
         calls, methods = Calls(channels, tracing.tracer if tracing is not None else None), public_methods()

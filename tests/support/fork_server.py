@@ -23,7 +23,7 @@ from services.ctl.nodes import Service
 from services.shared.runtime.configuration import internal_names, service_of
 
 _MODULES: Final = (*(f"services.{service.label}.__main__" for service in Service), "services.ctl.app")
-_LATE: Final = ("alembic.command", "encodings.idna", "sqlalchemy.dialects.sqlite")
+_LATE: Final = ("encodings.idna", "sqlalchemy.dialects.sqlite")
 """What services import when they open their stores."""
 _LARGEST_REQUEST: Final = 1 << 18
 _PR_SET_PDEATHSIG: Final = 1

@@ -1,4 +1,4 @@
-"""Tables of a member's database. The migrations create them."""
+"""Tables of a member's database. A change needs a migration for existing stores."""
 
 from __future__ import annotations
 

@@ -72,6 +72,8 @@ class LeaseHolder:
         self._state: LeaseState | None = None
         self._checked: LeaseState | None = None  # Written by the thread of `LeaseChecks` only.
         self._used_ns = -_IN_USE_NS
+        self.used = threading.Event()
+        """Set whenever a guard checks the lease."""
         self._spoke_ns = -_HUNG_NS
         self._was_able = False
 
@@ -100,6 +102,7 @@ class LeaseHolder:
 
     def _current_in_use(self) -> LeaseState | None:
         self._used_ns = self._clock_ns()
+        self.used.set()
         return self._current()
 
     def note_leadership(self, *, leads: bool) -> None:
@@ -236,6 +239,7 @@ class LeaseChecks:
 
     def stop(self) -> None:
         self._ended.set()
+        self._holder.used.set()
         self._thread.join(_SILENCE_S)
 
     def _run(self) -> None:
@@ -248,8 +252,10 @@ class LeaseChecks:
 
     def _check_until_it_fails(self, channel: grpc.Channel) -> None:
         while not self._ended.wait(_CHECK_S):
+            self._holder.used.clear()
             in_use = self._holder.in_use
             if in_use is None:
+                self._holder.used.wait(_KEEP_ALIVE_S)  # Polling instead took 0.5 % of a core on an idle node.
                 continue
             session_id, token, able = in_use
             state = checker(channel, session_id)(token, able)

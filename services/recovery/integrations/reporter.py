@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from functools import wraps
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from opentelemetry.metrics import Histogram, Meter, Observation
 
@@ -29,7 +29,9 @@ from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.spans import PastSpan
 from services.shared.runtime.telemetry import add_gauge, conventional
-from services.shared.runtime.tracing import Tracing
+
+if TYPE_CHECKING:
+    from services.shared.runtime.tracing import Tracing
 
 log = logging.getLogger(__name__)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from copy import copy
 from functools import cache
 from importlib import resources
 from typing import Any, Final
@@ -20,9 +21,8 @@ _CHILDREN: Final = {
 """The fields of each kind of descriptor that contain declarations."""
 
 
-@cache
 def contract_files() -> tuple[FileDescriptorProto, ...]:
-    """Return the files of the contract and those that they import. The messages are shared: do not change them."""
+    """Return the files of the contract and those that they import. They take 2 MB, most of it for comments."""
     return tuple(FileDescriptorSet.FromString((resources.files("primacy") / "descriptors.binpb").read_bytes()).file)
 
 
@@ -30,7 +30,7 @@ def contract_files() -> tuple[FileDescriptorProto, ...]:
 def public_method_descriptors() -> Mapping[str, MethodDescriptorProto]:
     """Return the methods that are not reserved for nodes, by path: `/primacy.discovery.v1.DiscoveryService/Forget`."""
     methods = {
-        f"/{file.package}.{service.name}/{method.name}": method
+        f"/{file.package}.{service.name}/{method.name}": copy(method)  # The original would keep all files in memory.
         for file in contract_files()
         for service in file.service
         for method in service.method

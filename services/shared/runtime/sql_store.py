@@ -22,12 +22,13 @@ class StoreUnusable(Exception):
     """The store cannot be opened or read; the message says where and why, without the password in its URL."""
 
 
-def open_store(url: str, migrations: Path, version_table: str, newest: str) -> sa.Engine:
+def open_store(url: str, tables: sa.MetaData, migrations: Path, version_table: str, newest: str) -> sa.Engine:
     """Connect and upgrade the schema.
 
     Args:
         url: SQLAlchemy URL: SQLite (`sqlite://` alone = in memory), or `mysql+pymysql://`, with TLS if it has options
             for that (`?ssl_ca=/etc/ca.pem`).
+        tables: The schema at the revision `newest`.
         migrations: Directory of the service's Alembic migrations.
         version_table: Table for the current schema revision.
 
@@ -38,7 +39,7 @@ def open_store(url: str, migrations: Path, version_table: str, newest: str) -> s
         engine = make_engine(url)
         try:
             with engine.begin() as connection:
-                _migrate(connection, migrations, version_table, newest)
+                _migrate(connection, tables, migrations, version_table, newest)
         except BaseException:
             engine.dispose()
             raise
@@ -67,8 +68,19 @@ def make_engine(url: str) -> sa.Engine:
     return engine
 
 
-def _migrate(connection: sa.Connection, migrations: Path, version_table: str, newest: str) -> None:
-    if _version(connection, version_table) == newest:
+def create_schema(connection: sa.Connection, tables: sa.MetaData, version_table: str, newest: str) -> None:
+    """Create the missing tables of a new store, then record its revision as Alembic does, whose import takes 10 MB."""
+    tables.create_all(connection)
+    version = sa.Table(version_table, sa.MetaData(), sa.Column("version_num", sa.String(32), primary_key=True))
+    version.create(connection, checkfirst=True)
+    connection.execute(version.insert().values(version_num=newest))
+
+
+def _migrate(connection: sa.Connection, tables: sa.MetaData, migrations: Path, version_table: str, newest: str) -> None:
+    revision = _version(connection, version_table)
+    if revision is None:
+        create_schema(connection, tables, version_table, newest)
+    if revision in (None, newest):
         return
     from alembic import command  # Takes 10 MB of memory: imported only when there is something to migrate.
     from alembic.config import Config

@@ -30,7 +30,6 @@ from opentelemetry.trace import SpanContext, Status, StatusCode, Tracer
 
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.roles import REQUIRED, Role
-from services.shared.runtime.settings import EXPORTERS, ServiceSettings, load_exporter
 from services.shared.runtime.spans import PastSpan
 from services.shared.runtime.trace_context import running_span, sampled_span
 
@@ -74,16 +73,6 @@ class Tracing:
         self._provider = TracerProvider(sampler=sampler, resource=resource_of(service, node), shutdown_on_exit=False)
         self._spans = BatchSpanProcessor(exporter)
         self._provider.add_span_processor(self._spans)
-
-    @classmethod
-    def of(cls, settings: ServiceSettings, service: str) -> Tracing | None:
-        """Return the tracer that the settings of a service name; None = they name none."""
-        exporter = settings.spans_exporter
-        return (
-            cls(load_exporter(EXPORTERS, exporter), service, settings.node, settings.spans_of_reads)
-            if exporter
-            else None
-        )
 
     @property
     def tracer(self) -> Tracer:

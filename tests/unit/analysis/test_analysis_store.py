@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
+from alembic import command
+from alembic.autogenerate import compare_metadata
 from alembic.config import Config
+from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
 
 import services.analysis
@@ -17,7 +20,7 @@ from services.analysis.core.analyst import Analyst
 from services.analysis.core.changelog import COUNTED, NotWritten, Past, Unwritten
 from services.analysis.core.kinds import FindingKind, Notice, NoticeKind
 from services.analysis.core.model import AnalysisLimits, TopologyDelta
-from services.analysis.store import CHANGES, LAST, SCHEMA_VERSION, ChangelogStore
+from services.analysis.store import CHANGES, LAST, METADATA, SCHEMA_VERSION, ChangelogStore
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
 from tests.unit.analysis.builders import PRIMARY, a_primary, a_replica, a_topology, at
@@ -133,10 +136,18 @@ def test_old_rows_are_deleted_and_those_of_a_later_version_passed_over(store: Ch
     assert reopened(url).changes == ()
 
 
-def test_schema_version_is_the_newest_migration() -> None:
+def test_migrations_end_with_the_schema_of_a_new_store() -> None:
     config = Config()
     config.set_main_option("script_location", str(Path(services.analysis.__path__[0]) / "migrations"))
     assert ScriptDirectory.from_config(config).get_heads() == [SCHEMA_VERSION]
+    engine = sa.create_engine("sqlite://")
+    with engine.begin() as connection:
+        config.attributes["connection"] = connection
+        command.upgrade(config, "head")
+        context = MigrationContext.configure(connection, opts={"version_table": "analysis_version"})
+        differences = compare_metadata(context, METADATA)
+    engine.dispose()
+    assert differences == []
 
 
 def test_a_store_that_cannot_be_opened_is_told() -> None:

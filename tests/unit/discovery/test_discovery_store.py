@@ -8,12 +8,16 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+import sqlalchemy as sa
+from alembic import command
+from alembic.autogenerate import compare_metadata
 from alembic.config import Config
+from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
 
 import services.discovery
 from services.discovery.core.model import Remembered
-from services.discovery.store import SCHEMA_VERSION, SqlStore, StoreWriter
+from services.discovery.store import METADATA, SCHEMA_VERSION, SqlStore, StoreWriter
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
@@ -57,10 +61,18 @@ def test_instance_that_is_larger_than_a_column_of_mysql_is_kept_without_its_gtid
     assert store.load() == Remembered((altered(a, executed_gtid_set=""),))
 
 
-def test_schema_version_is_the_newest_migration() -> None:
+def test_migrations_end_with_the_schema_of_a_new_store() -> None:
     config = Config()
     config.set_main_option("script_location", str(Path(services.discovery.__path__[0]) / "migrations"))
     assert ScriptDirectory.from_config(config).get_heads() == [SCHEMA_VERSION]
+    engine = sa.create_engine("sqlite://")
+    with engine.begin() as connection:
+        config.attributes["connection"] = connection
+        command.upgrade(config, "head")
+        context = MigrationContext.configure(connection, opts={"version_table": "discovery_version"})
+        differences = compare_metadata(context, METADATA)
+    engine.dispose()
+    assert differences == []
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.integrations.reporter import SideEffectMetrics, make_gauges
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.telemetry import Metrics
+from services.shared.runtime.metrics import Metrics
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.side_effect_handlers import FakeCompanion, hook
 from tests.support.recovery.topologies import CLUSTER, NOW, RECOVERY, P

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from opentelemetry.metrics import CallbackOptions, Observation
 
-from services.shared.runtime.telemetry import Metrics
+from services.shared.runtime.metrics import Metrics
 
 
 async def ask(port: int, request: bytes) -> bytes:

@@ -9,6 +9,8 @@ from typing import Final
 import sqlalchemy as sa
 
 from services.consensus.ports import StoreRefused
+from services.consensus.store.tables import metadata
+from services.shared.runtime.sql_store import create_schema
 
 NEWEST: Final = "0001"
 """The schema revision of this version; the last one in `versions/`."""
@@ -16,7 +18,10 @@ NEWEST: Final = "0001"
 
 def upgrade(connection: sa.Connection) -> None:
     """Upgrade the database to `NEWEST` in the caller's transaction; raise `StoreRefused` for an unknown revision."""
-    if revision_of(connection) == NEWEST:
+    revision = revision_of(connection)
+    if revision is None:
+        create_schema(connection, metadata, "alembic_version", NEWEST)
+    if revision in (None, NEWEST):
         return
     logging.getLogger("alembic").setLevel(logging.WARNING)
     # Imported only when needed: without Alembic, startup is 200 ms faster and needs some MB less.
