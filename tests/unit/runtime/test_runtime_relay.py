@@ -42,7 +42,7 @@ class Node:
         self._authority, self._stack = Authority(directory), stack
         self._authority.roles_file.write_text(ROLES.as_text(), encoding="utf-8")
         self.records: list[Any] = []
-        self.stream_ended = asyncio.Event()
+        self.stream_sent, self.stream_ended = asyncio.Event(), asyncio.Event()
         settings = self._settings("node1")
         self.consensus = GrpcServer(settings, "consensus.primacy", {}, (REGISTRY,), audit=self._record)
         handlers: dict[str, Any] = {
@@ -68,9 +68,12 @@ class Node:
     async def _set_tag(self, _request: Any, _context: Any) -> bytes:
         return b""
 
-    async def _watch(self, _request: bytes, _context: Any) -> AsyncIterator[bytes]:
+    async def _watch(self, request: bytes, _context: Any) -> AsyncIterator[bytes]:
         at_end(self.stream_ended.set)
         yield current_caller().name.encode()
+        if request:
+            yield bytes(16 << 20)  # More than a client accepts without reading.
+        self.stream_sent.set()
         await asyncio.Event().wait()
 
     async def channel(self, name: str, port: int) -> Any:
@@ -131,9 +134,12 @@ async def test_wrong_port_names_the_right_one(node: Node) -> None:
     assert f"discovery, normally at port {node.direct_port - 3}" in error.message
 
 
-async def test_cancelled_stream_ends_at_the_service(node: Node) -> None:
-    stream = (await node.channel("eve", node.relay_port)).unary_stream(WATCH)(b"")
+@pytest.mark.parametrize("message", [pytest.param(b"", id="relay reads"), pytest.param(b"more", id="relay writes")])
+async def test_cancelled_stream_ends_at_the_service(node: Node, message: bytes) -> None:
+    stream = (await node.channel("eve", node.relay_port)).unary_stream(WATCH)(message)
     assert await stream.read() == b"cert:eve"
+    await node.stream_sent.wait()
+    await node.call("ann", node.relay_port, SET_TAG)  # A round trip, in which the relay receives the last message.
     stream.cancel()
     await node.stream_ended.wait()
 
