@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import AsyncIterator
+from typing import Any
 
 from primacy.client import PrimaryFollower
 from primacy.client.sqlalchemy import follow_primary
@@ -27,11 +28,11 @@ def application_url(fleet: Fleet) -> URL:
     return URL.create("mysql+pymysql", account.user, account.password, database="app")
 
 
-def following_engine(fleet: Fleet, follower: PrimaryFollower) -> Engine:
+def following_engine(fleet: Fleet, follower: PrimaryFollower, **engine_options: Any) -> Engine:
     """Return an engine that follows the primary; the caller disposes of it."""
     tls = fleet.primary.tls
     options = {"ssl": tls, "ssl_disabled": tls is None, "connect_timeout": 10, "read_timeout": 30}
-    engine = create_engine(application_url(fleet), connect_args=options)
+    engine = create_engine(application_url(fleet), connect_args=options, **engine_options)
     follow_primary(engine, follower)
     return engine
 
@@ -41,7 +42,7 @@ class EngineWriter(RoutedWriter):
 
     def __init__(self, fleet: Fleet, engine: Engine) -> None:
         super().__init__(fleet.primary.endpoint, fleet.credentials.app, fleet.primary.tls)
-        self._engine = engine.execution_options(isolation_level="AUTOCOMMIT")
+        self._engine = engine
 
     def _write_until_it_fails(self) -> None:
         insert = text("INSERT INTO writes (id, writer) VALUES (:id, 'engine')")
@@ -58,7 +59,9 @@ async def writing_with_client(suite: Suite, fleet: Fleet) -> AsyncIterator[Route
     cluster_id = (await suite.running[0].primaries())[fleet.primary.endpoint].cluster_id
     nodes = [node.node.endpoint(Service.CONSENSUS) for node in suite.nodes]
     with PrimaryFollower(cluster_id, nodes) as follower, contextlib.ExitStack() as stack:
-        engine = following_engine(fleet, follower)
+        # Not by `execution_options`, which sets the level at each checkout and return: two more round trips per row,
+        # whose errors SQLAlchemy does not recognise as a lost connection.
+        engine = following_engine(fleet, follower, isolation_level="AUTOCOMMIT")
         stack.callback(engine.dispose)
         with EngineWriter(fleet, engine) as writer:
             await eventually(lambda: len(writer.acknowledged) > _WARM_WRITES, within=60)
