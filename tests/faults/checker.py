@@ -246,7 +246,9 @@ class Checker:
             assert primary is await self._sites.primary()
             return writes, rows
 
-        writes, rows = await eventually(read, within=_SETTLE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+        # An automatic rebuild may have started after the cluster had settled.
+        await self.forbid(Violation.NOT_SETTLED, self._read_recoveries, _SETTLE_S)
+        writes, rows = await eventually(read, within=3 * _SETTLE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
         lost = [write for write in writes if write.row not in rows and write.row not in history.lost_rows]
         history.lost_rows.update(write.row for write in lost)
         self.outcome.lost_count += len(lost)

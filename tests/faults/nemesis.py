@@ -218,6 +218,7 @@ class Nemesis:
     async def purge_logs(self, server: Server) -> None:
         logs = await server.sql("FLUSH LOCAL BINARY LOGS", "SHOW BINARY LOGS", timeout_s=3)
         await server.sql(f"PURGE BINARY LOGS TO '{logs[-1]['Log_name']}'", timeout_s=3)
+        server.disk.sync()  # MariaDB does not start if a power cut leaves it a checkpoint that names a purged file.
 
     async def stop_replication(self, replica: Server) -> None:
         self._checker.busy_until.setdefault(replica, 0)
