@@ -25,7 +25,7 @@ from services.recovery.core.operations import (
     Threads,
 )
 from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
-from services.recovery.core.replicate_from import changed_settings
+from services.recovery.core.replicate_from import changed_settings, configured_delay
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.applier import (
     await_position,
@@ -35,16 +35,19 @@ from services.recovery.execute.applier import (
     may_have_partial_transaction,
     without_partial_transaction,
 )
-from services.recovery.execute.queries import read_semi_sync, read_settings
+from services.recovery.execute.queries import applier_activity, read_semi_sync, read_settings
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
+    StillStopping,
     Work,
+    end_application_sessions,
     thread_errors,
     when_applied,
     why_not_applying,
 )
 from services.recovery.execute.waiting import polls
+from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -74,8 +77,29 @@ def repoint(work: Work[ApplierCommand]) -> StepResult:
         else:
             _repoint_by_gtid(work, state, stop, change, start)
     except StepFailed as failed:
+        if isinstance(failed.refusal, StillStopping):
+            _end_blockers(work)
         return work.later(failed)
     return await_connected(work, successor, channel or channel_from(state, source))
+
+
+def _end_blockers(work: Work[ApplierCommand]) -> None:
+    """Kill the application sessions of a replica whose applier is stuck, if commits wait for this replica.
+
+    An applier that waits for a lock cannot be stopped, and a backup may hold that lock for hours.
+    """
+    successor = work.command.step.source or work.command.successor
+    acknowledges = read_semi_sync(work.session, work.instance).semi_sync.replica_enabled
+    acknowledges = acknowledges or any(switch.replica for switch in work.command.step.operations_of(SetSemiSync))
+    if not acknowledges or applier_activity(work.session):
+        return
+    try:
+        with work.settings.session(successor) as session:
+            semi_sync = read_semi_sync(session, Instance(successor)).semi_sync
+    except MysqlError:
+        return
+    if semi_sync.lacks_replicas and semi_sync.source_status:
+        end_application_sessions(work)
 
 
 def set_replica_side(work: AnyWork) -> None:
@@ -89,13 +113,16 @@ def set_replica_side(work: AnyWork) -> None:
 
 
 def _repoint_by_gtid(
-    work: AnyWork, state: Instance, stop: StopReplica, change: ChangeSource, start: StartReplica
+    work: Work[ApplierCommand], state: Instance, stop: StopReplica, change: ChangeSource, start: StartReplica
 ) -> None:
     """Re-point a replica; only its IO thread if a backup prevents a stop of the applier."""
     source, name = work.command.source, change.config.name
     if not _receives(state, source) and not applied_all(state, source):
         # A re-point deletes the relay log; a new primary that does not log replicated changes cannot resend them.
-        when_applied(work, source)
+        drained = when_applied(work, source)
+        has_stalled = drained.executed_gtid_set == state.executed_gtid_set and not applied_all(drained, source)
+        if has_stalled and not configured_delay(state):
+            _end_blockers(work)
     if not work.session.dialect.mariadb:
         end_waiting_appliers(work, name)
     try:

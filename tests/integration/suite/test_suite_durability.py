@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from pathlib import Path
@@ -179,3 +180,27 @@ async def test_pair_is_protected_again_after_failover_and_rejoin(
         await insert(r, 2)
         assert await heartbeat_s(p) == heartbeat
         assert (await semi_sync(p))["enabled"] == "OFF"
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_committing(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    fleet = await lab.deploy("p@dc1 -> free@dc2 locked@dc3", flavor=flavor)
+    (p, free, locked), cluster = fleet, Cluster(fleet, tmp_path)
+    if flavor is Flavor.MYSQL:
+        await fleet.permit(Task.INSTALL_PLUGINS)
+    async with cluster.suite as suite:
+        await cluster.settle()
+        assert (await cluster.set("strict")).code == 0
+        await cluster.protected(p, free, locked)
+        with contextlib.closing(await asyncio.to_thread(locked.connect, account=fleet.credentials.root)) as backup:
+            backup.query("FLUSH TABLES WITH READ LOCK")
+            await insert(p, 1)
+            await cluster.until(lambda: rows(free))
+
+            p.kill()
+
+            await cluster.protected(free, locked)
+            await insert(free, 2)
+        assert free.endpoint in await suite.node(1).primaries()
