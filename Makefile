@@ -8,10 +8,11 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
+NFPM_VERSION := 2.48.0
 TOOLS := .tools
 UV := $(TOOLS)/bin/uv
 VENV := .venv
@@ -99,12 +100,15 @@ lint-api: $(API_LINTER) ## Check the public API with Google's api-linter; needs 
 	@cd protos && ../$(API_LINTER) --config api-linter.yaml --output-format github --set-exit-status \
 	  $(filter-out $(INTERNAL_PROTOS),$(patsubst protos/%,%,$(wildcard protos/primacy/*/v1/*.proto)))
 
-# In a module of its own, because `go install` also needs the list of all versions, which not every proxy serves.
+# Builds the Go program $(2) of the module $(1) in the target's directory, which becomes a module of its own: `go install`
+# also needs the list of all versions, which not every proxy serves.
+define go-build
+@echo "==> building $(1)"
+@mkdir -p $(@D) && cd $(@D) && echo 'module tools' > go.mod && go mod edit -require $(1) && go build -mod=mod $(2)
+endef
+
 $(API_LINTER):
-	@echo "==> building api-linter $(API_LINTER_VERSION)"
-	@mkdir -p $(@D) && cd $(@D) && echo 'module tools' > go.mod && \
-	  go mod edit -require github.com/googleapis/api-linter/v2@v$(API_LINTER_VERSION) && \
-	  go build -mod=mod github.com/googleapis/api-linter/v2/cmd/api-linter
+	$(call go-build,github.com/googleapis/api-linter/v2@v$(API_LINTER_VERSION),github.com/googleapis/api-linter/v2/cmd/api-linter)
 
 breaking: setup ## Refuse contract changes that break clients of the last release
 	@echo "==> buf breaking"
@@ -177,10 +181,29 @@ fuzz: MINUTES = 10
 fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10
 	@$(PYTHON) -m tests.fuzz --minutes $(MINUTES)
 
+NFPM := .cache/nfpm-$(NFPM_VERSION)/nfpm
+
+$(NFPM):
+	$(call go-build,github.com/goreleaser/nfpm/v2@v$(NFPM_VERSION),github.com/goreleaser/nfpm/v2/cmd/nfpm)
+
+packages: setup $(NFPM) ## Build the .deb, the .rpm and the wheels into dist/, and with Docker the image; needs Go [PYTHON_IMAGE=name]
+	@$(PYTHON) -m deploy.packages dist --nfpm $(NFPM) && ls -sh1 dist
+	@if docker info >/dev/null 2>&1; then image=primacy:$$($(UV) version --short --frozen); echo "==> building $$image"; \
+	  docker build --quiet --build-arg PYTHON_IMAGE --tag $$image .; \
+	else echo "no image was built: no Docker engine is running"; fi
+
+test-install: setup default-lab $(NFPM) ## Follow the installation page on three Debian systems, then fail over, reboot, upgrade and remove; as root
+	@rm -rf build/test-install
+	@$(PYTHON) -m deploy.packages build/test-install --nfpm $(NFPM) --formats deb --releases 1 2 --compression none
+	@$(PYTHON) -m tests.install build/test-install/*.deb
+
+test-helm: setup ## Install the Helm chart against a real Kubernetes control plane, without a kubelet; as root
+	@$(PYTHON) -m tests.install.helm
+
 release-stores: setup default-lab ## Keep the stores of this version as test data for later versions; `make release` does that
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.support.release_stores
 
-release: setup ## Make a release: make release VERSION=1.0.0 (changelog, commit, tag, wheels in dist/)
+release: setup ## Make a release: make release VERSION=1.0.0 (changelog, commit, tag, packages in dist/)
 	@[[ "$(VERSION)" =~ ^[0-9]+\.[0-9]+\.[0-9]+$$ ]] || { echo "VERSION=1.2.3" >&2; exit 2; }
 	@test -z "$$(git status --porcelain)" || { echo "commit your changes first" >&2; exit 1; }
 	@grep -qx '## Unreleased' CHANGELOG.md || { echo "list the changes under '## Unreleased' in CHANGELOG.md first" >&2; exit 1; }
@@ -188,8 +211,8 @@ release: setup ## Make a release: make release VERSION=1.0.0 (changelog, commit,
 	@$(MAKE) --no-print-directory release-stores
 	@sed -i "s/^## Unreleased$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
 	@git add --all && git commit --quiet --message "Release $(VERSION)" && git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)"
-	@rm -rf dist && $(UV) build --quiet --wheel --out-dir dist && $(UV) build --quiet --wheel --out-dir dist protos
-	@echo "tagged v$(VERSION); wheels are in dist/. Image: docker build --tag primacy:$(VERSION) . Then: git push --follow-tags"
+	@rm -rf dist && $(MAKE) --silent packages
+	@echo "tagged v$(VERSION); the packages are in dist/. Then: git push --follow-tags"
 
 clean: ## Remove what was made here; .cache keeps the downloaded servers
-	rm -rf $(VENV) $(TOOLS) dist protos/python .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) $(TOOLS) build dist protos/python .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -35,6 +35,8 @@ nav:
       - Install:
           - how-to/install.md
           - how-to/configure.md
+          - how-to/packages.md
+          - how-to/kubernetes.md
           - how-to/migrating-from-orchestrator.md
           - how-to/security.md
           - how-to/sizing.md

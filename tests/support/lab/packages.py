@@ -86,7 +86,7 @@ def _apt_environment(source: PackageSource, work: Path) -> dict[str, str]:
     for directory in ("lists/partial", "archives/partial"):
         (work / directory).mkdir(parents=True)
     (work / "status").touch()
-    (work / "sources.list").write_text(f"deb [signed-by={_KEYS}] {_mirror()} {source.suite} main\n")
+    (work / "sources.list").write_text(f"deb [signed-by={_KEYS}] {debian_mirror()} {source.suite} main\n")
     (work / "apt.conf").write_text(
         # How to reach the network (proxies) is the machine's knowledge; all else of its configuration stays out. A
         # mirror that is weeks behind will do: the signature is checked, its date need not be.
@@ -119,7 +119,7 @@ Acquire::IndexTargets::deb::DEP-11::DefaultEnabled "false";
     }
 
 
-def _mirror() -> str:
+def debian_mirror() -> str:
     """Return the Debian mirror this machine is configured with; the default one on other distributions."""
     targets = _run(["apt-get", "indextargets", "--format", "$(REPO_URI) $(LABEL)", "Created-By: Packages"])
     for line in targets.splitlines():
@@ -150,7 +150,7 @@ def _apt(source: PackageSource, environment: dict[str, str], *arguments: str) ->
     )
     if done.returncode != 0:
         why = f"apt-get {arguments[0]} failed: {' '.join(done.stderr.split())}"
-        raise ServerUnavailable(source.server, why, f"Check that {_mirror()} is reachable.")
+        raise ServerUnavailable(source.server, why, f"Check that {debian_mirror()} is reachable.")
 
 
 def _run(command: list[str], environment: dict[str, str] | None = None) -> str:

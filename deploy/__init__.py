@@ -1,0 +1,1 @@
+"""Packages, systemd units and the Helm chart."""

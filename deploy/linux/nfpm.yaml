@@ -1,0 +1,53 @@
+# Read by nfpm in the repository's root; deploy/packages.py sets the variables and fills $STAGE.
+name: primacy
+version: ${VERSION}
+release: ${RELEASE}
+arch: amd64
+section: database
+maintainer: The primacy maintainers
+license: Apache-2.0
+description: |-
+  High availability for MySQL and MariaDB replication
+  Monitors replication topologies, replaces failed primaries, and stays
+  available itself through Raft. Includes its own Python.
+umask: 0o022
+
+contents:
+  - {src: "${STAGE}/primacy", dst: /opt/primacy, type: tree, expand: true}
+  - {src: deploy/linux/primacy, dst: /usr/bin/primacy, file_info: {mode: 0o755}}
+  - {src: deploy/systemd/primacy.target, dst: /usr/lib/systemd/system/primacy.target}
+  - {src: deploy/systemd/primacy@.service, dst: /usr/lib/systemd/system/primacy@.service}
+  - {dst: /usr/lib/systemd/system/primacy@recovery.service.d, type: dir}
+  - {src: deploy/systemd/recovery.conf, dst: /usr/lib/systemd/system/primacy@recovery.service.d/10-package.conf}
+  - {src: deploy/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/primacy.conf}
+  - {src: "${STAGE}/completion.bash", dst: /usr/share/bash-completion/completions/primacy, expand: true}
+  - {src: "${STAGE}/completion.fish", dst: /usr/share/fish/vendor_completions.d/primacy.fish, expand: true}
+  - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/vendor-completions/_primacy, expand: true, packager: deb}
+  - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/site-functions/_primacy, expand: true, packager: rpm}
+  - {src: LICENSE, dst: /usr/share/doc/primacy/copyright, packager: deb}
+  - {src: LICENSE, dst: /usr/share/licenses/primacy/LICENSE, type: license, packager: rpm}
+  # The included OpenSSL trusts the authorities of the system.
+  - {dst: /opt/primacy/ssl, type: dir}
+  - {src: /etc/ssl/certs/ca-certificates.crt, dst: /opt/primacy/ssl/cert.pem, type: symlink, packager: deb}
+  - {src: /etc/pki/tls/certs/ca-bundle.crt, dst: /opt/primacy/ssl/cert.pem, type: symlink, packager: rpm}
+
+scripts:
+  preinstall: deploy/linux/before-install.sh
+  preremove: deploy/linux/before-remove.sh
+  postremove: deploy/linux/after-remove.sh
+
+overrides:
+  deb:
+    depends: [ca-certificates, "libc6 (>= 2.28)", libgcc-s1, libstdc++6, systemd]
+    scripts:
+      postinstall: deploy/linux/after-install.sh
+  rpm:
+    depends: [ca-certificates, "glibc >= 2.28", libgcc, libstdc++, systemd]
+
+deb:
+  compression: COMPRESSION
+rpm:
+  compression: COMPRESSION
+  scripts:
+    # Unlike %post, it runs after the files of the former release were removed.
+    posttrans: deploy/linux/after-install.sh

@@ -1,0 +1,307 @@
+"""`python -m tests.install FIRST.deb SECOND.deb`: the life of three nodes, from empty systems to the removal.
+
+The nodes are installed from the first package by the commands of docs/how-to/install.md, and upgraded to the second by
+those of upgrade.md. The test does two things in place of the reader: it fills in the tokens, and it sends the SQL file
+to the primary with its own client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import itertools
+import json
+import re
+import shutil
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from tests.install.machine import Machine
+from tests.install.page import Command, commands_of
+from tests.support.certificates import Authority
+from tests.support.eventually import eventually
+from tests.support.lab import parse_topology
+from tests.support.lab.directory import RunDirectory, sweep
+from tests.support.lab.distribution import find_distribution
+from tests.support.lab.errors import LabError
+from tests.support.lab.template import find_template
+from tests.support.sites import Layout, OptionFile, Server, require_privileges
+from tests.support.sites.application import Application, Ledger
+from tests.support.sites.disk import Disk
+from tests.support.sites.network import Network, address
+from tests.support.sites.programs import run
+
+_NODES: Final = {"db-a": "dc1", "db-b": "dc2", "db-c": "dc3"}
+_LAYOUT: Final = Layout("install", "mysql1@dc1 -> mysql2@dc2 mysql3@dc3", option_file=OptionFile.ALL_READ_ONLY)
+_MOST_COMMANDS: Final = 3
+_MOST_LINES: Final = 10
+_WITHIN_S: Final = 300.0
+_PAUSE_S: Final = 2.0
+_TOKEN: Final = re.compile(r"primacy_join_[\w-]+")
+_SERVICE_PIDS: Final = "systemctl show --value --property MainPID 'primacy@*.service'"
+
+# What docs/how-to/packages.md promises. /srv/open is writable for every user outside the sandbox.
+_HOOK: Final = """\
+#!/bin/sh -ex
+[ "$(id -un)" = primacy ]
+grep -q 'NoNewPrivs:.1' /proc/self/status
+touch /var/lib/primacy/from-hook /tmp/from-hook
+touch /srv/open/from-hook && exit 1
+[ ! -e /proc/1 ]
+primacy primaries
+echo "$PRIMACY_SUCCESSOR_HOST" >/var/log/failovers/successor
+"""
+_HOOK_SETTING: Final = """
+[[hooks.post_graceful_takeover]]
+name = "sandbox"
+exec = { argv = ["/usr/local/bin/hook"] }
+timeout = "120s"
+"""
+
+
+class Installation:
+    """Three systems, three MySQL servers, and an application for each server that writes whenever it may."""
+
+    def __init__(self, machines: Sequence[Machine], servers: Sequence[Server], ledger: Ledger) -> None:
+        self.machines = {machine.name: machine for machine in machines}
+        self.servers = servers
+        self._ledger = ledger
+        self._tokens: list[str] = []
+        self._start_s = time.monotonic()
+
+    def report(self, text: str) -> None:
+        print(f"[{time.monotonic() - self._start_s:4.0f} s] {text}", flush=True)
+
+    def provide(self, package: Path) -> None:
+        for machine in self.machines.values():
+            shutil.copy(package, machine.root / "root/primacy.deb")
+
+    async def follow(self, commands: Sequence[Command]) -> None:
+        """Run commands of a page; one that stands alone for several hosts runs on all of them at once."""
+        for _, same in itertools.groupby(commands, key=lambda command: command.text):
+            await asyncio.gather(*map(self._execute, same))
+
+    async def enter(self, machine: Machine, text: str) -> None:
+        await self._execute(Command(machine.name, text, only_checks=False))
+
+    async def _execute(self, command: Command) -> None:
+        """Run a command. Only a check may be repeated."""
+        self.report(f"{command.host}# {command.text}")
+        if command.host == "mysql":
+            script = self.machines["db-a"].root / command.text.rpartition("< /")[2]
+            await self.servers[0].sql(*_statements(script.read_text()))
+            return
+        machine = self.machines[command.host]
+        text = command.text.replace("TOKEN", self._tokens.pop(0)) if "TOKEN" in command.text else command.text
+        output = await (_until_success(machine, text) if command.only_checks else machine.run(text))
+        self._tokens += _TOKEN.findall(output)
+        if text.startswith("primacy"):
+            print(_TOKEN.sub("TOKEN", output), end="", flush=True)
+
+    async def healthy(self, machine: Machine) -> Any:
+        """Wait until a node reports a healthy cluster and three serving nodes; return its report."""
+
+        async def status() -> Any:
+            report = json.loads(await _until_success(machine, "primacy status --full --output json"))
+            assert [set(node["health"].values()) for node in report["nodes"]] == [{"serving"}] * 3, report["nodes"]
+            return report
+
+        report = await eventually(status, within=_WITHIN_S)
+        self.report(f"{machine}: {report['summary']}")
+        return report
+
+    async def primary(self) -> Server:
+        """Return the server that acknowledges the next write."""
+        now = time.time()
+        writes = await eventually(lambda: self._ledger.since(now), within=_WITHIN_S, message="a write is acknowledged")
+        return next(server for server in self.servers if server.endpoint == writes[0].server)
+
+    async def require_all_writes(self) -> None:
+        primary = await self.primary()
+        acknowledged = {write.row for write in self._ledger.since(0)}
+        assert not (lost := acknowledged - await primary.rows()), f"{primary} lacks the rows {sorted(lost)}"
+        self.report(f"{primary.spec.name} is the primary, and has all {len(acknowledged)} acknowledged writes")
+
+
+async def _install(installation: Installation, package: Path) -> dict[str, object]:
+    """Follow the installation page; return what it cost."""
+    commands = commands_of("install.md")
+    installation.provide(package)
+    start_s = time.monotonic()
+    await installation.follow(commands)
+    for machine in installation.machines.values():
+        await installation.healthy(machine)
+        await machine.run("bash -c '. /usr/share/bash-completion/completions/primacy; complete -p primacy'")
+    minutes = (time.monotonic() - start_s) / 60
+
+    typed = [command for command in commands if not command.only_checks]
+    per_node = Counter("db-a" if command.host == "mysql" else command.host for command in typed)
+    lines = sum(len(text.splitlines()) for text in {command.text for command in typed})
+    assert max(per_node.values()) <= _MOST_COMMANDS, per_node
+    assert lines <= _MOST_LINES, lines
+    return {
+        "commands per node": ", ".join(f"{node} {count}" for node, count in per_node.items()),
+        "lines written by hand": f"{lines} (the different commands; no file is edited)",
+        "minutes to three healthy nodes": f"{minutes:.1f}",
+    }
+
+
+async def _kill_primary(installation: Installation) -> None:
+    old_primary = await installation.primary()
+    installation.report(f"kill -9 of {old_primary.spec.name}")
+    await old_primary.kill()
+    await installation.require_all_writes()
+    await installation.enter(installation.machines["db-b"], "primacy recoveries")
+    await old_primary.start()
+    await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --comment test")
+    await installation.healthy(installation.machines["db-b"])
+
+
+async def _reboot(installation: Installation) -> None:
+    machine = installation.machines["db-a"]
+    installation.report(f"reboot of {machine}")
+    await machine.reboot()
+    await installation.healthy(machine)
+
+
+async def _upgrade(installation: Installation, package: Path) -> None:
+    machines = installation.machines.values()
+    old_pids = [set((await machine.run(_SERVICE_PIDS)).split()) for machine in machines]
+    installation.provide(package)
+    await installation.follow(commands_of("upgrade.md"))
+    for machine, pids in zip(machines, old_pids, strict=True):
+        new_pids = set((await machine.run(_SERVICE_PIDS)).split())
+        assert len(new_pids - pids) == 5, f"not all services of {machine} were restarted"
+
+
+async def _switch_over_with_hook(installation: Installation) -> None:
+    machines = installation.machines.values()
+    for machine in machines:
+        (machine.root / "usr/local/bin/hook").write_text(_HOOK)
+        await machine.run("chmod 755 /usr/local/bin/hook; install -d -m 777 /srv/open")
+        with (machine.root / "etc/primacy/primacy.toml").open("a") as file:
+            file.write(_HOOK_SETTING)
+    await installation.follow(commands_of("packages.md"))
+    await installation.healthy(installation.machines["db-c"])
+    await installation.enter(installation.machines["db-c"], "primacy switchover shop --choose")
+    await installation.require_all_writes()
+    files = [machine.root / "var/log/failovers/successor" for machine in machines]
+    successors = await eventually(lambda: [file.read_text() for file in files if file.exists()], within=_WITHIN_S)
+    primary = await installation.primary()
+    assert successors in ([f"{primary.spec.name}\n"], [f"{primary.host.address}\n"]), successors
+    for machine in machines:
+        restarts = await machine.run("journalctl --quiet --unit 'primacy@*' --grep 'Failed with result' || true")
+        assert not restarts, f"a service of {machine} has crashed or was killed:\n{restarts}"
+
+
+async def _remove(installation: Installation) -> None:
+    """Remove the package everywhere. That the group starts again afterwards proves that all its data was kept."""
+    machines = installation.machines.values()
+    await asyncio.gather(*(installation.enter(machine, "apt purge --yes primacy") for machine in machines))
+    for machine in machines:
+        assert not await machine.run("systemctl list-units --no-legend --state active 'primacy*'")
+        assert not await machine.run(
+            "find /opt /usr/bin /usr/lib /etc/systemd -name primacy -o -name primacy.target || true"
+        )
+        await machine.run("test -s /var/lib/primacy/consensus.db -a -s /etc/primacy/primacy.toml")
+    await installation.require_all_writes()
+    for text in ("apt install --yes ./primacy.deb", "systemctl enable --now primacy.target"):
+        await asyncio.gather(*(installation.enter(machine, text) for machine in machines))
+    await installation.healthy(installation.machines["db-a"])
+    await installation.enter(installation.machines["db-a"], "primacy topology shop")
+
+
+@contextlib.asynccontextmanager
+async def _empty_systems() -> AsyncIterator[Installation]:
+    require_privileges()
+    parent = Path(tempfile.gettempdir())
+    sweep(parent)
+    async with contextlib.AsyncExitStack() as cleanup:
+        directory = RunDirectory(parent)
+        cleanup.callback(directory.remove)
+        network = cleanup.enter_context(contextlib.closing(Network()))
+        applications = cleanup.enter_context(contextlib.ExitStack())  # Closed after the servers have ended.
+        distribution = find_distribution(_LAYOUT.flavor)
+        template = find_template(distribution)
+        credentials = template.credentials
+        certificates = directory.path / "certificates"
+        Authority(certificates).issue("mysql")
+
+        # Replicas are re-pointed to the names that the nodes use, so the servers must resolve them too.
+        specs = parse_topology(_LAYOUT.topology)
+        addresses = {spec.name: address(spec.data_center, 11) for spec in specs}
+        hosts_file = directory.path / "hosts"
+        hosts_file.write_text("".join(f"{ip} {name}\n" for name, ip in addresses.items()))
+        with_hosts = ("unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/hosts; exec "$@"', str(hosts_file))
+        distribution = dataclasses.replace(distribution, program=(*with_hosts, *distribution.program))
+
+        servers: list[Server] = []
+        for server_id, spec in enumerate(specs, start=1):
+            host = network.add_host(addresses[spec.name])
+            disk = cleanup.enter_context(contextlib.closing(Disk(directory.path / spec.name / "disk")))
+            run("cp", "--archive", template.data, disk.path / "data")
+            server = Server(spec, _LAYOUT, distribution, server_id, host, disk, credentials.root, certificates)
+            cleanup.push_async_callback(server.kill)
+            await server.start()
+            await (server.replicate_from(servers[0], credentials.replication) if servers else server.promote())
+            servers.append(server)
+        await servers[0].sql(f"DROP USER {credentials.reader.user}, {credentials.management.user}")
+
+        ledger = Ledger()
+        for server in servers:
+            applications.callback(Application(server.host, server.host.address, credentials.app, ledger).close)
+
+        machines = []
+        for name, site in _NODES.items():
+            machine = Machine(name, network.add_host(address(site, 1)), directory.path / name, addresses)
+            cleanup.callback(machine.power_off)
+            await machine.boot()
+            machines.append(machine)
+        try:
+            yield Installation(machines, servers, ledger)
+        except AssertionError:
+            for machine in machines:
+                with contextlib.suppress(AssertionError):
+                    print(f"--- {machine}\n{await machine.run('journalctl --unit primacy@* --lines 40 --output cat')}")
+            raise
+
+
+async def _until_success(machine: Machine, command: str) -> str:
+    async def attempt() -> list[str]:
+        try:
+            return [await machine.run(command)]
+        except AssertionError:
+            await asyncio.sleep(_PAUSE_S)  # Each attempt starts Python.
+            raise
+
+    return (await eventually(attempt, within=_WITHIN_S, message=command))[0]
+
+
+def _statements(script: str) -> list[str]:
+    return [statement for statement in re.sub(r"(?m)^-- .*", "", script).split(";\n") if statement.strip()]
+
+
+async def _main(first: Path, second: Path) -> None:
+    async with _empty_systems() as installation:
+        start_s = time.monotonic()
+        figures = await _install(installation, first)
+        await _kill_primary(installation)
+        figures["minutes to a tested failover and a healed cluster"] = f"{(time.monotonic() - start_s) / 60:.1f}"
+        await _reboot(installation)
+        await _upgrade(installation, second)
+        await _switch_over_with_hook(installation)
+        await _remove(installation)
+    print(*(f"{name}: {value}" for name, value in figures.items()), sep="\n")
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(_main(*map(Path, sys.argv[1:])))
+    except LabError as error:
+        sys.exit(str(error))

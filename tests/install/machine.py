@@ -1,0 +1,163 @@
+"""Debian systems that boot systemd in a container of systemd-nspawn. Needs root and debootstrap."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from tests.support.eventually import eventually
+from tests.support.lab.cache import cache_directory, made_once
+from tests.support.lab.errors import LabError, MissingPrerequisite
+from tests.support.lab.packages import PackageSource, debian_mirror, loaded
+from tests.support.lab.process import ServerProcess
+from tests.support.lab.stores import find_program
+from tests.support.sites.network import Host
+from tests.support.sites.programs import run
+
+_SUITE: Final = "bookworm"
+_NSPAWN: Final = PackageSource("systemd-container", _SUITE, ("systemd-container",), "")
+_BOOT_S: Final = 120.0
+_COMMAND_S: Final = 600.0
+_REBOOT_EXIT: Final = 133
+"""The exit code with which systemd-nspawn asks its supervisor for a restart."""
+_ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
+
+# Each container gets a cgroup and a /run of its own, so that it depends neither on the init system of this machine nor
+# on its version of cgroups.
+_ISOLATE: Final = """
+echo $$ >"$0/cgroup.procs"
+exec unshare --mount sh -ec '
+  mount -t tmpfs tmpfs /run
+  mount -t tmpfs tmpfs /sys/fs/cgroup
+  mount -t cgroup2 cgroup2 /sys/fs/cgroup
+  exec "$@"' sh "$@"
+"""
+# The container survives systemd-nspawn. This script ends it when its input is closed, also if this process dies.
+_POWER_OFF: Final = """
+read -r _
+echo 1 >"$0/cgroup.kill"
+until grep -q 'populated 0' "$0/cgroup.events"; do sleep 0.1; done
+find "$0" -depth -type d -delete
+"""
+
+
+def empty_debian() -> Path:
+    """Return the root directory of a minimal Debian with systemd and without Python; it is kept in the cache."""
+    root = cache_directory() / f"debian-{_SUITE}"
+    with made_once(root) as scratch:
+        if scratch:
+            debootstrap = shutil.which("debootstrap", path=_ENVIRONMENT["PATH"])
+            if debootstrap is None:
+                raise MissingPrerequisite("installing Debian needs debootstrap: apt install debootstrap")
+            print(f"installing Debian {_SUITE} into {root}", file=sys.stderr)
+            scratch.chmod(0o755)
+            options = ("--variant=minbase", "--include=systemd-sysv,dbus,ca-certificates")
+            subprocess.run(
+                [debootstrap, *options, _SUITE, scratch, debian_mirror()], stdout=subprocess.DEVNULL, check=True
+            )
+            for download in (*scratch.glob("var/cache/apt/archives/*.deb"), *scratch.glob("var/lib/apt/lists/*_*")):
+                download.unlink()
+            (scratch / "etc/machine-id").write_text("")
+            (scratch / "etc/resolv.conf").write_text("")
+    return root
+
+
+class Machine:
+    """One system. It ends with this process at the latest."""
+
+    def __init__(self, name: str, host: Host, directory: Path, addresses: Mapping[str, str]) -> None:
+        """Install it in a new directory; `addresses` are the entries of its /etc/hosts, by name."""
+        self.name = name
+        self.root = directory / "root"
+        self._host = host
+        self._cgroup = _cgroups() / f"primacy-test-{os.getpid()}-{name}"
+        self._nspawn: ServerProcess | None = None
+        self._power: subprocess.Popen[bytes] | None = None
+        self._init_pid = 0
+        directory.mkdir()
+        run("cp", "--archive", empty_debian(), self.root)
+        (self.root / "etc/hostname").write_text(f"{name}\n")
+        (self.root / "etc/dpkg/dpkg.cfg.d/test").write_text("force-unsafe-io\n")  # Three systems share one disk.
+        entries = {"localhost": "127.0.0.1", name: "127.0.1.1", **addresses}  # As Debian's installer writes them.
+        (self.root / "etc/hosts").write_text("".join(f"{address} {alias}\n" for alias, address in entries.items()))
+
+    def __repr__(self) -> str:
+        return self.name
+
+    async def boot(self) -> None:
+        """Start systemd and wait until it has started all units."""
+        programs = find_program(_NSPAWN)
+        loader, option, libraries, program = loaded(programs, Path("usr/bin/systemd-nspawn"))
+        command = (
+            *("sh", "-ec", _ISOLATE, str(self._cgroup), "env", "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1"),
+            *(loader, option, f"{libraries}:{programs}/usr/lib/x86_64-linux-gnu/systemd", program),
+            *("--boot", f"--directory={self.root}", f"--machine={self.name}", "--register=no", "--keep-unit"),
+            *(f"--network-namespace-path={self._host.namespace}", "--resolv-conf=off", "--link-journal=no"),
+            "--console=read-only",
+        )
+        self._cgroup.mkdir()
+        self._power = subprocess.Popen(  # noqa: ASYNC220  Returns at once.
+            ["sh", "-c", _POWER_OFF, self._cgroup], stdin=subprocess.PIPE, start_new_session=True
+        )
+        nspawn = self._nspawn = ServerProcess(command, directory=self.root.parent)
+
+        async def booted() -> bool:
+            if not nspawn.running:
+                raise LabError(f"{self} does not boot:\n{(self.root.parent / 'output.log').read_text()[-2000:]}")
+            children = psutil.Process(nspawn.pid).children()
+            self._init_pid = next((child.pid for child in children if child.name() == "systemd"), 0)
+            assert self._init_pid, "systemd has not started"
+            state = await self.run("systemctl is-system-running --wait || systemctl --failed")
+            assert state.strip() == "running", state
+            return True
+
+        await eventually(booted, within=_BOOT_S, retry_on=psutil.Error, message=f"{self} boots")
+
+    async def reboot(self) -> None:
+        nspawn = self._nspawn
+        assert nspawn is not None
+        await self.run("systemctl --no-block reboot")
+        await eventually(lambda: nspawn.exit_code == _REBOOT_EXIT, within=_BOOT_S, message=f"{self} shuts down")
+        self.power_off()
+        await self.boot()
+
+    async def run(self, script: str) -> str:
+        """Run shell commands as root, without a terminal, and return their standard output.
+
+        Raises:
+            AssertionError: A command failed; the text has its output.
+        """
+        command = ("nsenter", f"--target={self._init_pid}", "--all", "bash", "-eo", "pipefail", "-c", f"cd; {script}")
+        result = await asyncio.to_thread(
+            subprocess.run,
+            command,
+            env=_ENVIRONMENT,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_COMMAND_S,
+            start_new_session=True,
+        )
+        assert result.returncode == 0, f"{self}# {script}\n{result.stdout}{result.stderr}exit code {result.returncode}"
+        return result.stdout
+
+    def power_off(self) -> None:
+        """Kill all its processes; harmless when repeated."""
+        if self._power is not None:
+            self._power.communicate(timeout=_BOOT_S)
+            self._power = None
+
+
+def _cgroups() -> Path:
+    for mount in psutil.disk_partitions(all=True):
+        if mount.fstype == "cgroup2":
+            return Path(mount.mountpoint)
+    raise MissingPrerequisite("systemd needs a mounted cgroup2 file system")

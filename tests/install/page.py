@@ -1,0 +1,37 @@
+"""The commands of a page in docs/how-to.
+
+A comment before a code block says where it runs: `<!-- run on: db-a db-b -->`. With `check on` instead, its commands
+only verify the result.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+REPOSITORY: Final = Path(__file__).parents[2]
+_BLOCK: Final = re.compile(r"^<!-- (run|check) on: (.+?) -->\n```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """One line of a code block, with its continuation lines, on one host."""
+
+    host: str
+    text: str
+    only_checks: bool
+
+
+def commands_of(page: str) -> list[Command]:
+    """Return the marked commands of a page, such as `install.md`: block by block, and within a block host by host."""
+    commands = [
+        Command(host, line, verb == "check")
+        for verb, hosts, block in _BLOCK.findall((REPOSITORY / "docs/how-to" / page).read_text(encoding="utf-8"))
+        for host in hosts.split()
+        for line in re.split(r"(?<!\\)\n", block)
+        if line.strip() and not line.startswith("#")
+    ]
+    assert commands, f"{page} has no marked code block"
+    return commands
