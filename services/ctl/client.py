@@ -465,6 +465,9 @@ async def known_nodes(suite: Suite) -> tuple[NodeAddress, ...]:
     known = members(group)
     if set(suite.nodes) <= set(known):
         return union(suite.nodes, known)
+    settings = suite.settings
+    if settings is not None and suite.nodes == (settings.local_address,) and settings.address in known:
+        return union((settings.address,), known)
     addresses = set().union(*await asyncio.gather(*map(_addresses, known)))
     own = [node in known or addresses.isdisjoint(await _addresses(node)) for node in suite.nodes]
     return union(itertools.compress(suite.nodes, own), known)
