@@ -29,7 +29,7 @@ from services.ctl.text import good, line, strong
 from services.shared.runtime.roles import Grant, Role, typed
 from services.shared.runtime.values import ALL_SERVICES
 
-app = typer.Typer(help="Revoke certificates, or sign them with an authority that is on no node.", no_args_is_help=True)
+app = typer.Typer(help="Sign certificates with an authority that is on no node, or revoke them.", no_args_is_help=True)
 
 _NODE: Final = Grant(Role.NODE)
 DaysOption = Annotated[int, typer.Option(min=1, max=3650, help="Validity of the certificate.")]

@@ -7,3 +7,6 @@ import os
 
 # gRPC reads this variable at import. Otherwise its messages would be mixed with our logs on standard error.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+# gRPC's own resolver waits for the name server even if /etc/hosts has the name. While that server was silent, members
+# with host names elected no leader.
+os.environ.setdefault("GRPC_DNS_RESOLVER", "native")
