@@ -95,7 +95,7 @@ class Poller:
         self._settings = settings
         self._clock = clock
         self._topology = topology
-        self._merger = ResultMerger(topology)
+        self._merger = ResultMerger(topology, settings.seed_keys)
         self._publisher = publishing
         self._prober: Prober | None = None
         poll_ns = int(settings.poll.total_seconds() * _NS)

@@ -142,12 +142,18 @@ class Endpoints:
     # The main endpoint.
 
     def prefers(
-        self, endpoint: InstanceKey, key: InstanceKey, readers: Iterable[Instance], published: Collection[InstanceKey]
+        self,
+        endpoint: InstanceKey,
+        key: InstanceKey,
+        readers: Iterable[Instance],
+        published: Collection[InstanceKey],
+        seeds: Collection[InstanceKey],
     ) -> bool:
         """Return whether an additional endpoint, which responds, should become the main endpoint of a server.
 
         All nodes must reach the same decision, and applications and replicas must be able to use the endpoint. The
-        order is: the published endpoint, the one that most replicas use, the one that the server itself reports.
+        order is: the published endpoint, the one that most replicas use, a seed, the one that the server itself
+        reports. The last one may be unknown to other nodes, which accept no replica for its report alone.
 
         Args:
             endpoint: The additional endpoint.
@@ -162,8 +168,8 @@ class Endpoints:
         reported = instance.settings.report_host if instance.settings is not None else ""
 
         def order(candidate: InstanceKey) -> tuple[object, ...]:
-            named = candidate.host == reported.lower()
-            return candidate.is_loopback, candidate not in published, -used.count(candidate), not named, candidate
+            in_use = candidate not in published, -used.count(candidate)
+            return candidate.is_loopback, *in_use, candidate not in seeds, candidate.host != reported.lower(), candidate
 
         return order(endpoint) < order(key)
 

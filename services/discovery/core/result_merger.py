@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 
@@ -19,8 +20,9 @@ from services.shared.topology.value import altered
 class ResultMerger:
     """Applies probe results to a topology."""
 
-    def __init__(self, topology: Topology) -> None:
+    def __init__(self, topology: Topology, seeds: Iterable[InstanceKey] = ()) -> None:
         self._topology = topology
+        self._seeds = frozenset(seeds)
         self._endpoints = topology.endpoints
 
     def with_main_endpoints(self, result: ProbeResult) -> ProbeResult:
@@ -45,7 +47,7 @@ class ResultMerger:
             return self._take_own(result, outcome)
         readers, published = self._topology.replicas(home), self._topology.published_endpoints
         left = self._endpoints.has_left(home, result.finish_time)
-        if left or self._endpoints.prefers(key, home, readers, published):
+        if left or self._endpoints.prefers(key, home, readers, published, self._seeds):
             return self._move(home, result, outcome)
         return self._take_further(home, result, outcome)
 

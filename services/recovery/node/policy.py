@@ -104,10 +104,11 @@ class Policies:
         steps = [step for record in records if record.log_index > state.journal_index for step in record.recovery.steps]
         enabled = (step.instance for step in steps if any(switch.replica for switch in step.operations_of(SetSemiSync)))
         reassigned = (step.instance for step in steps if step.kind in (StepKind.PROMOTE, StepKind.ATTACH))
+        listed = (*map(key_from_proto, state.acknowledgers), *filter(None, enabled))
         return replace(
             policy,
             remembered=state,
-            acknowledgers=frozenset((*map(key_from_proto, state.acknowledgers), *filter(None, enabled))),
+            acknowledgers=frozenset(map(self._node_state.snapshot.known_as, listed)),
             reassigned=frozenset(filter(None, reassigned)),
             fences=tuple(step for step in steps if step.kind is StepKind.FENCE),
         )

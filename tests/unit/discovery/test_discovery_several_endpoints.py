@@ -88,6 +88,15 @@ def test_replicas_of_all_endpoints_are_replicas_of_one_server(order: tuple[Insta
     assert (cluster.primary, cluster.instance_count) == (p.key, 3)
 
 
+@pytest.mark.parametrize(("seeds", "expected"), [((), "10.1.0.11"), (("r",), "r")])
+def test_seed_keeps_its_name_although_the_server_reports_an_address(seeds: tuple[str, ...], expected: str) -> None:
+    topology = Topology(Limits())
+    settings = ServerSettings(port=3306, report_host="10.1.0.11")
+    readings = [altered(read(host, of="r"), settings=settings) for host in ("r", "10.1.0.11")]
+    take(ResultMerger(topology, map(key, seeds)), readings)
+    assert list(topology.instances) == [key(expected)]
+
+
 def test_endpoint_that_is_not_reached_from_here_leads_to_the_server_that_the_replica_was_connected_to() -> None:
     tunnel = altered(read("s", "vip"), channels=(altered(read("s", "vip").channels[0], source=key("127.0.0.1")),))
     topology, merging = taken(tunnel)

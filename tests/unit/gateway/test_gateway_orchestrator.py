@@ -208,7 +208,8 @@ async def test_analysis_of_an_instance_omits_the_others() -> None:
 )
 async def test_leadership_goes_to_the_member_that_is_meant(path: str, expected: list[int]) -> None:
     members = [
-        consensus_pb2.Member(member_id=number, name=name) for number, name in enumerate(("a-fra", "b-fra", "c-ams"), 1)
+        consensus_pb2.Member(member_id=number, name=name, api_endpoint=f"127.0.0.{number}:4")
+        for number, name in enumerate(("a-fra", "b-fra", "c-ams"), 1)
     ]
     successors: list[int] = []
 

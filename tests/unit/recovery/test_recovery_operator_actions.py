@@ -19,10 +19,11 @@ from tests.support.registry_items import policy_item, setting_item, written
 
 ADA: Final = written("ada", "careful", 9)
 P_ENDPOINT: Final = str(P)
+RECOVERY_ID: Final = "0b6f6c1e-52a4-4c0b-9d53-7f1f4a9f1c11"
 
 WHICH = [
     pytest.param({"all": True}, RecoverySelection(), id="all"),
-    pytest.param({"recovery_id": "r1"}, RecoverySelection(recovery_id="r1"), id="one"),
+    pytest.param({"recovery_id": RECOVERY_ID}, RecoverySelection(recovery_id=RECOVERY_ID), id="one"),
     pytest.param({"cluster": "shop"}, RecoverySelection(cluster_id=CLUSTER), id="a cluster by its alias"),
     pytest.param({"instance": P_ENDPOINT}, RecoverySelection(failed=P), id="an instance"),
 ]
