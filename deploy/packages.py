@@ -57,7 +57,7 @@ def main() -> None:
     parser.add_argument("--nfpm", type=Path, required=True, help="the program")
     parser.add_argument("--formats", nargs="+", choices=("deb", "rpm"), default=("deb", "rpm"))
     parser.add_argument("--releases", nargs="+", default=("1",), help="numbers after the version; one package for each")
-    parser.add_argument("--compression", default="xz", help="xz, zstd, gzip, or for a .deb also none")
+    parser.add_argument("--compression", default="gzip", help="gzip, xz, zstd, or for a .deb also none")
     options = parser.parse_args()
 
     os.umask(0o022)

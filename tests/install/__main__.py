@@ -120,7 +120,7 @@ class Installation:
         """Return the server that acknowledges the next write."""
         now = time.time()
         writes = await eventually(lambda: self._ledger.since(now), within=_WITHIN_S, message="a write is acknowledged")
-        return next(server for server in self.servers if server.endpoint == writes[0].server)
+        return next(server for server in self.servers if writes[0].server.startswith(f"{server.spec.name}:"))
 
     async def require_all_writes(self) -> None:
         primary = await self.primary()
@@ -158,7 +158,7 @@ async def _kill_primary(installation: Installation) -> None:
     await old_primary.kill()
     await installation.require_all_writes()
     await installation.enter(installation.machines["db-b"], "primacy recoveries")
-    await old_primary.start()
+    await old_primary.start(f"--report-host={old_primary.spec.name}")
     await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --comment test")
     await installation.healthy(installation.machines["db-b"])
 
@@ -193,8 +193,7 @@ async def _switch_over_with_hook(installation: Installation) -> None:
     await installation.require_all_writes()
     files = [machine.root / "var/log/failovers/successor" for machine in machines]
     successors = await eventually(lambda: [file.read_text() for file in files if file.exists()], within=_WITHIN_S)
-    primary = await installation.primary()
-    assert successors in ([f"{primary.spec.name}\n"], [f"{primary.host.address}\n"]), successors
+    assert successors == [f"{(await installation.primary()).spec.name}\n"], successors
     for machine in machines:
         restarts = await machine.run("journalctl --quiet --unit 'primacy@*' --grep 'Failed with result' || true")
         assert not restarts, f"a service of {machine} has crashed or was killed:\n{restarts}"
@@ -233,7 +232,7 @@ async def _empty_systems() -> AsyncIterator[Installation]:
         certificates = directory.path / "certificates"
         Authority(certificates).issue("mysql")
 
-        # Replicas are re-pointed to the names that the nodes use, so the servers must resolve them too.
+        # As the page requires, the servers resolve and report the names that the nodes use.
         specs = parse_topology(_LAYOUT.topology)
         addresses = {spec.name: address(spec.data_center, 11) for spec in specs}
         hosts_file = directory.path / "hosts"
@@ -248,8 +247,11 @@ async def _empty_systems() -> AsyncIterator[Installation]:
             run("cp", "--archive", template.data, disk.path / "data")
             server = Server(spec, _LAYOUT, distribution, server_id, host, disk, credentials.root, certificates)
             cleanup.push_async_callback(server.kill)
-            await server.start()
-            await (server.replicate_from(servers[0], credentials.replication) if servers else server.promote())
+            await server.start(f"--report-host={spec.name}")
+            if spec.source:
+                await server.replicate_from(servers[0], credentials.replication, host=spec.source)
+            else:
+                await server.promote()
             servers.append(server)
         await servers[0].sql(f"DROP USER {credentials.reader.user}, {credentials.management.user}")
 
