@@ -153,8 +153,6 @@ def _start_containers(cluster: Cluster, pod: Any, hosts: Mapping[str, Host]) -> 
     domain = f"{pod['spec']['subdomain']}.{pod['metadata']['namespace']}.svc.cluster.local"
     entries = (f"{host.address} {other}.{domain}\n" for other, host in hosts.items())
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(entries))
-    # gRPC also asks for IPv6 addresses. The name server of this machine cannot be reached from here.
-    (root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
     (root / "etc/primacy/primacy.toml").write_text(cluster.get("configmap/primacy")["data"]["primacy.toml"])
     for file, content in cluster.get("secret/primacy")["data"].items():
         (root / "etc/primacy" / file).write_bytes(base64.b64decode(content))
