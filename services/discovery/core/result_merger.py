@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterable
-from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 
