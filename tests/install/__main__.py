@@ -120,7 +120,7 @@ class Installation:
         """Return the server that acknowledges the next write."""
         now = time.time()
         writes = await eventually(lambda: self._ledger.since(now), within=_WITHIN_S, message="a write is acknowledged")
-        return next(server for server in self.servers if writes[0].server.startswith(f"{server.spec.name}:"))
+        return next(server for server in self.servers if server.endpoint == writes[0].server)
 
     async def require_all_writes(self) -> None:
         primary = await self.primary()
@@ -158,7 +158,7 @@ async def _kill_primary(installation: Installation) -> None:
     await old_primary.kill()
     await installation.require_all_writes()
     await installation.enter(installation.machines["db-b"], "primacy recoveries")
-    await old_primary.start(f"--report-host={old_primary.spec.name}")
+    await old_primary.start()
     await installation.enter(installation.machines["db-b"], "primacy acknowledge --cluster shop --comment test")
     await installation.healthy(installation.machines["db-b"])
 
@@ -232,7 +232,8 @@ async def _empty_systems() -> AsyncIterator[Installation]:
         certificates = directory.path / "certificates"
         Authority(certificates).issue("mysql")
 
-        # As the page requires, the servers resolve and report the names that the nodes use.
+        # Replicas are re-pointed to the names that the nodes use, so the servers must resolve them too.
+        # They report their addresses, which gives each server two endpoints.
         specs = parse_topology(_LAYOUT.topology)
         addresses = {spec.name: address(spec.data_center, 11) for spec in specs}
         hosts_file = directory.path / "hosts"
@@ -247,11 +248,8 @@ async def _empty_systems() -> AsyncIterator[Installation]:
             run("cp", "--archive", template.data, disk.path / "data")
             server = Server(spec, _LAYOUT, distribution, server_id, host, disk, credentials.root, certificates)
             cleanup.push_async_callback(server.kill)
-            await server.start(f"--report-host={spec.name}")
-            if spec.source:
-                await server.replicate_from(servers[0], credentials.replication, host=spec.source)
-            else:
-                await server.promote()
+            await server.start()
+            await (server.replicate_from(servers[0], credentials.replication) if servers else server.promote())
             servers.append(server)
         await servers[0].sql(f"DROP USER {credentials.reader.user}, {credentials.management.user}")
 

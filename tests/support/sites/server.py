@@ -195,10 +195,10 @@ class Server:
         )
         return frozenset(map(int, row["ids"].split(",")) if row["ids"] else ())
 
-    async def replicate_from(self, source: Server, account: Account, *, host: str = "") -> None:
-        """Start replication by GTID, with TLS; `host` is a name of the source, empty = its address."""
+    async def replicate_from(self, source: Server, account: Account) -> None:
+        """Start replication by GTID, with TLS."""
         options = [
-            f"HOST='{host or source.host.address}'",
+            f"HOST='{source.host.address}'",
             f"USER='{account.user}'",
             f"PASSWORD='{account.password}'",
             "SSL=1",
