@@ -12,6 +12,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import tempfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -150,7 +151,7 @@ async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tu
     gateways = Gateways(tuple(node.address.endpoint(Service.GATEWAY) for node in nodes), port + 2, tls)
     cluster = RoutedCluster("shop", tuple((server.host, server.port) for server in fleet))
     text = configuration(gateways, [cluster], f"127.0.0.1:{port}", "10s", Path("routes"))
-    async with HaProxy(text, directory) as proxy:
+    async with HaProxy(text, Path(tempfile.gettempdir())) as proxy:  # The path of its socket must be short.
         with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
             yield operator, Application(proxy, writer)
 

@@ -7,6 +7,7 @@ import uuid
 from dataclasses import replace
 from datetime import timedelta
 
+import pymysql
 import pytest
 
 from services.recovery.core.model.recovery import Recovery
@@ -193,4 +194,6 @@ async def restart_when_ended(instance: LabInstance) -> None:
 
     await eventually(ended, within=60)
     await instance.start(persisted=True)
-    assert await instance.variable("super_read_only") == "ON", "its option file says otherwise"
+    # The rebuild fences the server meanwhile, which ends sessions.
+    value = await eventually(lambda: instance.variable("super_read_only"), within=10, retry_on=pymysql.OperationalError)
+    assert value == "ON", "its option file says otherwise"

@@ -128,7 +128,7 @@ async def _registry(node: SuiteNode, messages: list[Any]) -> None:
             is_state = changed.HasField("durability_state")
             items = [*(item for item in items if not (is_state and item.HasField("durability_state"))), changed]
         items = [item for item in items if item not in message.removed]
-    for kind in registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name:
+    for kind in sorted({*registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name} - {"join_token"}):  # These have no list.
         plural = f"{kind}s".replace("cys", "cies")
         listed = await _call(node, f"List{plural.title().replace('_', '')}")
         _assert_same((getattr(item, kind) for item in items if item.HasField(kind)), getattr(listed, plural))
