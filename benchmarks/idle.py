@@ -18,7 +18,7 @@ from typing import Final
 import psutil
 
 from benchmarks.report import progress, report_value
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.support.lab import Lab
 from tests.support.suite import Suite, SuiteNode
 

@@ -23,9 +23,9 @@ from demo.servers import deploy, keep_running
 from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_directory
 from services.ctl.client import Suite
 from services.ctl.failure import CtlError
-from services.ctl.nodes import NodeAddress, Service
 from services.ctl.text import bad, columns, good, line, strong, warn
 from services.ctl.views.recoveries import recovery_cells
+from services.shared.runtime.nodes import NodeAddress, Service
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabError, LabInstance, Writer
 

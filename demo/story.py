@@ -18,11 +18,11 @@ from demo.suite import NODE_COUNT, POLICY, run_command, running_suite, work_dire
 from demo.views import NodeOpinion, opinions
 from services.ctl.client import Suite, leader_first
 from services.ctl.commands.recoveries import list_recoveries
-from services.ctl.nodes import NodeAddress
 from services.ctl.text import Line, bad, columns, good, line, strong
 from services.ctl.views.recoveries import recovery_cells
 from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
+from services.shared.runtime.nodes import NodeAddress
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, Writer

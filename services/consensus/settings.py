@@ -41,14 +41,6 @@ _MAX_MEMBERS: Final = 7
 _WAN: Final = {"heartbeat": "200ms", "election_min": "1200ms", "election_max": "2400ms"}
 
 
-def _endpoints(node: NodeAddress) -> dict[str, str]:
-    return {
-        "raft_endpoint": node.raft_endpoint,
-        "api_endpoint": node.endpoint(Service.CONSENSUS),
-        "recovery_endpoint": node.endpoint(Service.RECOVERY),
-    }
-
-
 class MemberSettings(BaseModel):
     """One member of the group, as all nodes list it."""
 
@@ -76,7 +68,7 @@ class MemberSettings(BaseModel):
         """Accept the `address` of a node in place of its three endpoints."""
         if not isinstance(values, dict) or "address" not in values:
             return values
-        endpoints = _endpoints(NodeAddress.parse(str(values["address"])))
+        endpoints = NodeAddress.parse(str(values["address"])).member_endpoints
         return endpoints | {name: value for name, value in values.items() if name != "address"}
 
     def described(self) -> RaftMember:

@@ -33,10 +33,11 @@ from primacy.recovery.v1 import (
 )
 
 from services.ctl.failure import CtlError, Exit, describe
-from services.ctl.nodes import NodeAddress, Service, union
+from services.ctl.nodes import union
 from services.ctl.output import ListT, PageT, all_pages
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.runtime.values import ALL_SERVICES, config_path
 

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.certificates import PrivateKey
 from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.status import shown
 
 _TIMEOUT_S: Final = 30.0

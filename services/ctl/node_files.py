@@ -20,19 +20,18 @@ from tomlkit.exceptions import TOMLKitError
 
 from services.ctl.configuration import mistakes
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import DEFAULT_BASE_PORT, NodeAddress
 from services.ctl.program import run_program
 from services.shared.mysql.privileges import accounts_script
 from services.shared.runtime.certificates import NodeKeys, Signer, key_id, names_in, private_key, read_key
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.configuration import DATA_DIR
 from services.shared.runtime.enrollment import Enrollment
-from services.shared.runtime.private_files import replace_file
+from services.shared.runtime.nodes import DEFAULT_BASE_PORT, NodeAddress
+from services.shared.runtime.private_files import GROUP_READABLE, replace_file
 from services.shared.runtime.roles import Grant, Role, Roles, typed
-from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, read_secret
+from services.shared.runtime.values import CONFIG_VARIABLE, config_path_to_write, read_secret
 
 FIRST_MEMBER_ID: Final = 1
-_GROUP_READABLE: Final = 0o640
 _OF_ONE_NODE: Final = ("tls", "bind", "data_dir", "store_url", "acknowledged_file", "member_id", "members")
 """Keys, in any table, that a new node does not take from the one that admits it."""
 
@@ -73,7 +72,7 @@ class NodeFiles:
     @classmethod
     def of(cls, data_dir: Path | None) -> Self:
         """Return the files of this host; `data_dir` None = that in `primacy.toml`, or the default one."""
-        config_file = Path(os.environ.get(CONFIG_VARIABLE) or CONFIG_FILE).absolute()
+        config_file = config_path_to_write(os.environ).absolute()
         config = _read(config_file) if config_file.exists() else tomlkit.document()
         configured = config_file.parent / config.get("data_dir", DATA_DIR)
         return cls(config_file, configured if data_dir is None else data_dir.absolute(), config)
@@ -169,7 +168,7 @@ class NodeFiles:
                 )
             self._write_certificates(node, authority, enrollment.certificate)
         for name, content in enrollment.files.items():
-            replace_file(self._path(name), content, _GROUP_READABLE)
+            replace_file(self._path(name), content, GROUP_READABLE)
         self._write_pending(self._completed(inherited, node, self.joining_id()))
 
     def create_store(self) -> None:
@@ -183,7 +182,7 @@ class NodeFiles:
 
     def activate(self) -> None:
         """Put the pending configuration in force."""
-        replace_file(self.config_file, self.pending_file.read_bytes(), _GROUP_READABLE)
+        replace_file(self.config_file, self.pending_file.read_bytes(), GROUP_READABLE)
         self.pending_file.unlink()
 
     def _completed(self, defaults: Config, node: NodeIdentity, member_id: int) -> Config:
@@ -206,7 +205,7 @@ class NodeFiles:
         self.keys.issue(node.name, (node.address.host, *node.hosts), utc_now())
 
     def _write_pending(self, config: Config) -> None:
-        replace_file(self.pending_file, tomlkit.dumps(config).encode(), _GROUP_READABLE)
+        replace_file(self.pending_file, tomlkit.dumps(config).encode(), GROUP_READABLE)
         if problems := mistakes({**os.environ, CONFIG_VARIABLE: str(self.pending_file)}):
             advice = f"correct this in {self.config_file}, or add the missing files; then repeat the command"
             raise CtlError("\n".join((*map(str, problems), advice)), Exit.REFUSED)
@@ -229,7 +228,7 @@ class NodeFiles:
         """Write a file unless it exists, and return its path."""
         file = self._path(name)
         if not file.exists():
-            replace_file(file, content.encode(), _GROUP_READABLE)
+            replace_file(file, content.encode(), GROUP_READABLE)
         return file
 
     def _path(self, name: str | Path) -> Path:

@@ -7,14 +7,8 @@ from typing import Final
 
 from services.shared.runtime.nodes import (
     DEFAULT_BASE_PORT,
-    LAST_OFFSET,
-    RAFT_OFFSET,
     NodeAddress,
-    Service,
-    join_host_port,
 )
-
-__all__ = ["DEFAULT_BASE_PORT", "LAST_OFFSET", "RAFT_OFFSET", "NodeAddress", "Service", "join_host_port"]
 
 DEFAULT_NODES: Final = f"127.0.0.1:{DEFAULT_BASE_PORT}"
 

@@ -34,7 +34,7 @@ class GatewaySettings(ServiceSettings):
     Addresses and names without a dot are always accepted. Another name may belong to a page that attacks this host."""
     trusted_proxies: tuple[str, ...] = ()
     """Identities of proxies that authenticate people: `["cert:proxy"]`, or `["unix:www-data"]` on
-    loopback. Their header `X-Forwarded-User` says who makes a request."""
+    loopback. Their header `X-Forwarded-User` names the person who makes a request."""
     # Not settings: derived from the address of the node, or constants for which tests pass other values.
     listen: Internal[HostPort] = listener(Service.GATEWAY)
     """Address on which HTTP, or with TLS files HTTPS, is served; port 0 selects a free port."""

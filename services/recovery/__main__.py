@@ -129,23 +129,10 @@ def reloading(settings: RecoverySettings, environ: Mapping[str, str]) -> Callabl
 
 
 def executor_settings(settings: RecoverySettings) -> ExecutorSettings:
-    connection = settings.connection(settings.connect_timeout)
-    limits = StepLimits(
-        statement=settings.statement_timeout,
-        freeze=settings.freeze_timeout,
-        connect_wait=settings.connect_wait,
-        block_wait=settings.block_wait,
-        lag_at_block=settings.lag_at_block,
-        write_block=settings.write_block,
-        long_transaction=settings.long_transaction,
-    )
     return ExecutorSettings(
-        connection,
-        limits,
-        settings.fence_timeout,
-        settings.server_threads,
-        settings.fence_threads,
-        credentials(settings),
+        settings.connection(settings.connect_timeout),
+        StepLimits(write_block=settings.write_block),
+        credentials=credentials(settings),
         export_dir=settings.export_dir,
     )
 

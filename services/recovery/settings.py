@@ -113,30 +113,10 @@ class RecoverySettings(MysqlAccess):
     # Constants.
     stream_silence: ClassVar[timedelta] = timedelta(seconds=5)
     """A stream without messages for this long is considered dead; the other services send at least one per second."""
-    fence_timeout: ClassVar[timedelta] = timedelta(milliseconds=100)
-    """Longest wait for a failed primary to respond when it is fenced; a hung one delays the failover by this."""
     connect_timeout: ClassVar[timedelta] = timedelta(seconds=1)
     """Longest time to connect to a replica."""
-    freeze_timeout: ClassVar[timedelta] = timedelta(seconds=1)
-    """Longest wait until the received position of a replica no longer changes, and until a MariaDB replica has applied
-    its relay log. The time that its threads need to stop does not count."""
-    statement_timeout: ClassVar[timedelta] = timedelta(seconds=5)
-    """Longest time for any other statement that changes a server. At most half of the shortest hold that covers it."""
-    connect_wait: ClassVar[timedelta] = timedelta(seconds=3)
-    """Longest time for a re-pointed replica to connect to the new primary."""
-    block_wait: ClassVar[timedelta] = timedelta(seconds=1)
-    """How long a switchover waits for statements and locks that keep the primary from becoming read-only; then their
-    sessions are killed. Whole seconds, because servers use this unit."""
-    lag_at_block: ClassVar[timedelta] = timedelta(milliseconds=100)
-    """A switchover blocks writes only if its target applies the primary's current transactions within this time."""
-    long_transaction: ClassVar[timedelta] = timedelta(seconds=10)
-    """A switchover is refused while a transaction with changes is older than this: its rollback may take as long."""
     key_value_timeout: ClassVar[timedelta] = timedelta(seconds=2)
     """Longest time for one call to a store."""
-    server_threads: ClassVar[int] = 16
-    """Number of threads for connections to replicas and new primaries."""
-    fence_threads: ClassVar[int] = 4
-    """Number of threads for connections to failed primaries; the others never wait for a hung one."""
 
     @property
     def export_dir(self) -> Path:

@@ -11,7 +11,7 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.contract.tools import BufCurl, Grpcurl, Tool, find_grpcurl
 from tests.support.eventually import eventually
 from tests.support.lab import Lab

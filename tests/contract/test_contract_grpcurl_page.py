@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import pytest
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import ALL_SERVICES
 from tests.contract.tools import ROOT, documents, find_grpcurl, run
 from tests.support.eventually import eventually

@@ -18,7 +18,7 @@ from typing import Final
 
 import grpc
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.support.engine_writer import application_url
 from tests.support.eventually import eventually
 from tests.support.lab import Lab

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from primacy.discovery.v1 import discovery_pb2
 
-from services.ctl.nodes import Service
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
+from services.shared.runtime.nodes import Service
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet
 from tests.support.lab.haproxy import HaProxy, RoutedWriter

@@ -12,7 +12,7 @@ from primacy.client.sqlalchemy import follow_primary
 from sqlalchemy import URL, Engine, create_engine, text
 from sqlalchemy.exc import OperationalError
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet
 from tests.support.lab.haproxy import RoutedWriter

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from services.ctl.nodes import LAST_OFFSET, NodeAddress, Service
 from services.shared.runtime.certificates import NodeKeys
+from services.shared.runtime.nodes import LAST_OFFSET, NodeAddress, Service
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.forked import ForkedProcess

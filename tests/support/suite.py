@@ -34,11 +34,11 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
-from services.ctl.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
 from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
 from services.shared.registry.items import FLEET
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.interpreter import PYTHON
+from services.shared.runtime.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
 from services.shared.runtime.values import ALL_SERVICES, CONFIG_VARIABLE
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually

@@ -43,7 +43,7 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         return pb.CreateJoinTokenResponse(join_token=item.value)
 
     async def RedeemJoinToken(self, request: pb.RedeemJoinTokenRequest, context: Any) -> pb.RedeemJoinTokenResponse:
-        # Anybody can have a gateway make this call, so an unknown token must not cost an entry of the log.
+        # Any client can have a gateway make this call, so an unknown token must not cost an entry of the log.
         registry = await read_registry(self._app, linearizable=True, min_index=0)
         item = await self._app.ask(Item, redeem_from_request(request, registry))
         return pb.RedeemJoinTokenResponse(join_token=item.value)

@@ -7,7 +7,7 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -18,14 +18,13 @@ from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
 from services.ctl.text import columns, good, indent, line, strong
 from services.shared.runtime.configuration import Mistake
-from services.shared.runtime.private_files import replace_file
-from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path
+from services.shared.runtime.private_files import GROUP_READABLE, replace_file
+from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path, config_path_to_write
 
 app = typer.Typer(
     help="Check and show the settings of this node, or import those of orchestrator.", no_args_is_help=True
 )
 
-_GROUP_READABLE: Final = 0o640
 
 FileArgument = Annotated[
     Path | None, typer.Argument(help=f"The file. [default: that in {CONFIG_VARIABLE}, or else {CONFIG_FILE}]")
@@ -79,7 +78,7 @@ def import_file(
     Writes the file of a node that only advises, prints the commands that set the policy, and lists each key that was
     not carried over, with the reason. It never replaces a file.
     """
-    target = to or Path(os.environ.get(CONFIG_VARIABLE) or CONFIG_FILE)
+    target = to or config_path_to_write(os.environ)
     try:
         content = json.loads(source.read_bytes())
     except OSError as error:
@@ -96,7 +95,7 @@ def import_file(
         raise CtlError(f"{existing[-1]} exists: choose another directory with --to, and merge by hand", Exit.REFUSED)
     try:
         for file, text in files.items():
-            replace_file(file, text.encode(), _GROUP_READABLE)
+            replace_file(file, text.encode(), GROUP_READABLE)
     except OSError as error:
         raise CtlError(f"cannot write in {target.parent}: {error.strerror}", Exit.REFUSED) from None
     problems = mistakes(_environment(target))

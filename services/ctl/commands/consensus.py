@@ -25,7 +25,6 @@ from services.ctl.arguments import (
 )
 from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite, known_nodes
 from services.ctl.failure import EXIT_CODES, CtlError, Exit
-from services.ctl.nodes import NodeAddress
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
 from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, continues
@@ -39,6 +38,7 @@ from services.ctl.views.consensus import (
     replacement_lines,
 )
 from services.shared.runtime.clock import utc_now
+from services.shared.runtime.nodes import NodeAddress
 
 consensus = typer.Typer(
     help="Inspect and change the Raft group of the nodes.",

@@ -14,9 +14,9 @@ from urllib.parse import quote
 import typer
 
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import NodeAddress, Service
 from services.ctl.session import CommandSession, command
 from services.ctl.text import line, strong
+from services.shared.runtime.nodes import NodeAddress, Service
 
 _READ_S: Final = 3.0
 """How long a browser may take to read the page that leads it to the console."""

@@ -13,10 +13,10 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from services.ctl.arguments import parse_seconds
 from services.ctl.client import DISCOVERY, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import Service
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, command
 from services.ctl.views.haproxy import SCRIPT, STATE_FILE, Gateways, RoutedCluster, configuration, script
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
 

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 from cryptography import x509
@@ -29,7 +29,6 @@ from services.ctl.enrollment import enroll
 from services.ctl.failure import CtlError, Exit
 from services.ctl.health_check import NOT_SERVING, SERVING
 from services.ctl.node_files import FIRST_MEMBER_ID, NodeFiles, NodeIdentity, short_address
-from services.ctl.nodes import NodeAddress, Service
 from services.ctl.output import OutputFormat
 from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, requester, show
@@ -37,10 +36,11 @@ from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
 from services.shared.runtime.certificates import NodeKeys, names_in, private_key
 from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.roles import Grant, Role, Roles, typed
 from services.shared.runtime.settings import load_settings
-from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE
+from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write
 
 _STATE: Final = Api(Service.CONSENSUS, state_pb2_grpc.StateServiceStub)
 _TARGET: Final = "primacy.target"
@@ -219,14 +219,8 @@ async def _add_member(
     files: NodeFiles, node: NodeIdentity, inviter: NodeAddress, replaced_name: str, options: NodeOptions
 ) -> None:
     """Add the node as a learner, which the leader promotes when it has caught up."""
-    member = consensus_pb2.Member(
-        member_id=files.joining_id(),
-        name=node.name,
-        site=node.site,
-        raft_endpoint=node.address.raft_endpoint,
-        api_endpoint=node.address.endpoint(Service.CONSENSUS),
-        recovery_endpoint=node.address.endpoint(Service.RECOVERY),
-    )
+    endpoints: dict[str, Any] = node.address.member_endpoints
+    member = consensus_pb2.Member(member_id=files.joining_id(), name=node.name, site=node.site, **endpoints)
     async with _suite(files.pending_file, inviter) as suite:
         if replaced := member_to_replace((await _leader_status(suite)).peers, member, replaced_name):
             removal = consensus_pb2.RemoveMemberRequest(member_id=replaced.member_id)
@@ -418,7 +412,7 @@ def _suite(config_file: Path, *nodes: NodeAddress) -> Suite:
 
 def _has_target() -> bool:
     """Return whether systemd runs here with the units of the package, and they read this command's configuration."""
-    if not Path("/run/systemd/system").is_dir() or Path(os.environ.get(CONFIG_VARIABLE) or CONFIG_FILE) != CONFIG_FILE:
+    if not Path("/run/systemd/system").is_dir() or config_path_to_write(os.environ) != CONFIG_FILE:
         return False
     return subprocess.run(("systemctl", "cat", _TARGET), check=False, capture_output=True).returncode == 0  # noqa: S603, S607
 

@@ -25,7 +25,6 @@ from services.ctl.client import (
 )
 from services.ctl.failure import CtlError, Exit
 from services.ctl.health_check import EXIT_CODES, SERVING, UNREACHABLE, grpc_health, http_health
-from services.ctl.nodes import NodeAddress, Service
 from services.ctl.output import OutputFormat, all_pages, json_line
 from services.ctl.session import CommandSession, OutputOption, TimeoutOption, command
 from services.ctl.text import enum_code, good, line
@@ -38,6 +37,7 @@ from services.ctl.views.status import (
     verdict_of,
 )
 from services.shared.runtime.clock import utc_now
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.values import parse_host_port
 
 if TYPE_CHECKING:

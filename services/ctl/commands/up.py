@@ -17,7 +17,6 @@ from services.ctl.arguments import parse_instance
 from services.ctl.client import RECOVERY, Suite, load_ctl_settings
 from services.ctl.commands.recoveries import ended
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, Service
 from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
 from services.ctl.text import good, line, strong
@@ -34,6 +33,7 @@ from services.ctl.up.layout import (
 )
 from services.ctl.up.supervisor import Event, Supervisor, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
+from services.shared.runtime.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, Service
 from services.shared.runtime.values import CONFIG_VARIABLE
 
 

@@ -86,8 +86,10 @@ def _start(work: AnyWork, start: StartReplica) -> None:
     try:
         work.send_all((start,))
     except StepFailed as failed:
+        if not is_damaged(failed):
+            raise
         channel = channel_named(read_settings(work.session, work.read()), start.channel)
-        if not is_damaged(failed) or channel is None or not channel.gtid_positioning:
+        if channel is None or not channel.gtid_positioning:
             raise
         renew_relay_log(work, channel)
         work.send_all((start,))

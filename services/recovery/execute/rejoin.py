@@ -99,7 +99,7 @@ def channel_to_copy(
         credentials.remember(work.session, own.name, cluster_id)
     account = credentials.find(work.session, "") or credentials.promoted.get(cluster_id)
     if account is None:
-        problem = "no channel or replication account to copy is known: set replication_user or credentials_query"
+        problem = "no channel or replication account to copy is known: set mysql.replication_user and its password file"
         raise StepFailed(problem, work.command.step.operations)
     like = work.command.remembered or ReplicationChannel(source)
     settings = like.settings or ChannelSettings(get_public_key=True)

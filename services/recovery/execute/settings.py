@@ -21,10 +21,13 @@ _READER: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class StepLimits:
-    """Timeouts, named as in the settings of recovery."""
+    """Timeouts of steps; only `write_block` is a setting."""
 
     statement: timedelta = timedelta(seconds=5)
+    """Longest time for a statement that changes a server. At most half of the shortest hold that covers it."""
     freeze: timedelta = timedelta(seconds=1)
+    """Longest wait until the received position of a replica no longer changes, and until a MariaDB replica has applied
+    its relay log. The time that its threads need to stop does not count."""
     replica: timedelta = timedelta(seconds=5)
     """Longest time in which a failover waits for one replica to stop receiving and to report its position, or to begin
     its promotion; then it goes on without that replica. A healthy one needs 10 ms, and 3 s if the host of the primary
@@ -37,16 +40,20 @@ class StepLimits:
     """The same for a step that requires stopped replication: twice this time fits each hold."""
     fence_statement: timedelta = timedelta(seconds=1)
     connect_wait: timedelta = timedelta(seconds=3)
+    """Longest time for a re-pointed replica to connect to the new primary."""
     lock_out: timedelta = timedelta(milliseconds=100)
     """Short enough for the lease to outlast it without a hold, which could not have been committed in advance."""
     semi_sync: timedelta = timedelta(seconds=2)
     """A source that stops waiting for acknowledgements waits for the thread that receives them, up to a second."""
     block_wait: timedelta = timedelta(seconds=1)
+    """How long a switchover waits for statements and locks that keep the primary from becoming read-only; then their
+    sessions are killed. Whole seconds, because servers use this unit."""
     lag_at_block: timedelta = timedelta(milliseconds=100)
     """Writes are blocked only if the new primary applies the current transactions of the old one within this time."""
     write_block: timedelta = timedelta(seconds=5)
     """Longest wait for the new primary while writes are blocked; then the old one is made writable again."""
     long_transaction: timedelta = timedelta(seconds=10)
+    """A switchover is refused while a transaction with changes is older than this: its rollback may take as long."""
 
 
 @dataclass(frozen=True, slots=True)

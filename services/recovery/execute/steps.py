@@ -412,7 +412,8 @@ def thread_errors(channel: ReplicationChannel | None) -> str:
               ((channel.io_errno, channel.io_error), (channel.sql_errno, channel.sql_error)) if errno]  # fmt: skip
     if channel.io_errno == _FATAL and "username" in channel.io_error:
         errors.append(
-            "the replica has no stored replication account, and recovery has none configured: set replication_user"
+            "the replica has no stored replication account, and recovery has none configured: "
+            "set mysql.replication_user"
         )
     return "; ".join(errors) or f"IO thread {channel.io_state.value}, SQL thread {channel.sql_state.value}"
 

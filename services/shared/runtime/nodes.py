@@ -64,6 +64,15 @@ class NodeAddress:
     def raft_endpoint(self) -> str:
         return join_host_port(self.host, self.base_port + RAFT_OFFSET)
 
+    @property
+    def member_endpoints(self) -> dict[str, str]:
+        """The endpoints of its member of the Raft group, by the names of their fields in `Member`."""
+        return {
+            "raft_endpoint": self.raft_endpoint,
+            "api_endpoint": self.endpoint(Service.CONSENSUS),
+            "recovery_endpoint": self.endpoint(Service.RECOVERY),
+        }
+
     def __str__(self) -> str:
         return join_host_port(self.host, self.base_port)
 

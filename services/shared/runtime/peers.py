@@ -56,7 +56,7 @@ class Peers:
 
     async def known(self) -> Sequence[str]:
         """Wait until the membership is known, and return the endpoints."""
-        while await self._read() is None:  # noqa: ASYNC110  Consensus has no stream of the membership.
+        while await self._read() is None:  # noqa: ASYNC110  It polls consensus, not an event.
             await asyncio.sleep(_RETRY_S)
         return self.endpoints or ()
 

@@ -8,7 +8,10 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO
+from typing import IO, Final
+
+GROUP_READABLE: Final = 0o640
+"""Mode of the files that root writes for the services."""
 
 
 @contextmanager

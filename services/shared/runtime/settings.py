@@ -1,4 +1,4 @@
-"""Settings: one immutable class per service, read in `__main__`; `configuration` says from where."""
+"""Settings: one immutable class per service, read in `__main__`; `configuration` lists the sources."""
 
 from __future__ import annotations
 

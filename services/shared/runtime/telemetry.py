@@ -1,4 +1,4 @@
-"""The metrics and traces of a process, as its settings say.
+"""The metrics and traces of a process, according to its settings.
 
 Instruments need only the API of OpenTelemetry. Its SDK takes 5 MB, and is imported only if something is served or sent.
 """

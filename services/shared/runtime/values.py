@@ -34,6 +34,11 @@ def config_path(environ: Mapping[str, str]) -> Path | None:
     return CONFIG_FILE if os.access(CONFIG_FILE, os.F_OK) else None
 
 
+def config_path_to_write(environ: Mapping[str, str]) -> Path:
+    """Return where the node's file belongs, whether it exists or not."""
+    return Path(environ.get(CONFIG_VARIABLE) or CONFIG_FILE)
+
+
 def parse_duration(value: object) -> timedelta:
     """Parse `500ms`, `3s`, `1.5m`, `24h` (us, ms, s, m, h, d), or raise `ValueError`: a unit is required."""
     if isinstance(value, timedelta):

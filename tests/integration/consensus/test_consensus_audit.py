@@ -16,7 +16,7 @@ from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 
-from services.ctl.nodes import NodeAddress, Service
+from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.consensus.test_consensus_tls import equip
 from tests.support.certificates import Authority, Certificate
 from tests.support.command_line import primacy

@@ -29,9 +29,9 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
-from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.grpc_server import GrpcServer
+from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.settings import ServiceSettings
 
 SILENCE = object()

@@ -14,8 +14,8 @@ from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 from primacy.topology.v1 import topology_pb2 as shared
 
 from services.ctl.__main__ import run
-from services.ctl.nodes import NodeAddress
 from services.shared.runtime.errors import NoLeader
+from services.shared.runtime.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
 from tests.support.eventually import eventually
 from tests.support.suite import free_base_port

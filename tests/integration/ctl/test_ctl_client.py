@@ -11,8 +11,8 @@ from primacy.consensus.v1 import consensus_pb2, primary_pb2
 
 from services.ctl.client import PRIMARIES, Call, Suite
 from services.ctl.failure import CtlError, Exit
-from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, NoLeader, NotLeader
+from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.ctl.ctl_world import FOLLOWER, SILENCE, FakeNode, running
 from tests.support.suite import free_base_port
 

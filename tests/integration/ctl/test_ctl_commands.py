@@ -20,8 +20,8 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
-from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, InvalidField, NoLeader, NotLeader
+from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.ctl.ctl_world import SILENCE, FakeNode, running
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually

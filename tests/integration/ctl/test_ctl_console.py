@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from services.ctl.nodes import NodeAddress
+from services.shared.runtime.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
 from tests.support.command_line import primacy
 from tests.support.suite import free_base_port

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from services.ctl.__main__ import run
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.support.consensus_group import consensus_group, new_id
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -21,10 +21,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from services.ctl.certificates import Authority
 from services.ctl.enrollment import enroll, signing_request
 from services.ctl.failure import CtlError
-from services.ctl.nodes import NodeAddress, Service
 from services.shared.runtime.certificates import NODE_LIFETIME, PrivateKey, names_in, new_key
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
+from services.shared.runtime.nodes import NodeAddress, Service
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.hosts import Host, Hosts, hosts_in
@@ -121,7 +121,7 @@ async def test_token_admits_one_key_until_it_expires(hosts: Hosts) -> None:
     with pytest.raises(CtlError, match="unknown"):
         await redeem(host, Invitation("join", invitation.pin).token, key)
 
-    # The public key is in the certificate that the admitted node shows to everybody.
+    # The public key is in the certificate that the admitted node shows to every client.
     thief = new_key()
     thiefs, admitted = (
         one.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint) for one in (thief, key)

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from services.ctl.__main__ import run
-from services.ctl.nodes import Service
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.files import Export, export_to_directory
 from services.recovery.export.transactions import changes_data
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import Dialect
+from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually

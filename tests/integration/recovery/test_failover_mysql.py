@@ -10,8 +10,8 @@ import pytest
 from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.ctl.nodes import Service
 from services.shared.runtime.forwarding import NEVER
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually

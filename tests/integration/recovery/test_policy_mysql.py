@@ -18,7 +18,7 @@ from primacy.recovery.v1 import policy_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import topology_pb2 as change_pb
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance

@@ -18,7 +18,7 @@ from google.protobuf.json_format import MessageToJson
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance

@@ -10,7 +10,7 @@ import pytest
 from playwright.async_api import Page, expect
 from primacy.recovery.v1 import recovery_pb2
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.support.browser import chromium
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually

@@ -14,7 +14,7 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab

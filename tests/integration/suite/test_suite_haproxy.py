@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from services.ctl.nodes import Service
 from services.shared.registry.policy import Policy
+from services.shared.runtime.nodes import Service
 from tests.support.behind_haproxy import Routed, behind_haproxy
 from tests.support.eventually import eventually
 from tests.support.http import fetch

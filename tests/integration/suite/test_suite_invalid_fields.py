@@ -11,8 +11,8 @@ from google.protobuf.message_factory import GetMessages
 from google.rpc import error_details_pb2
 from grpc_status import rpc_status
 
-from services.ctl.nodes import Service
 from services.shared.runtime.contract import contract_files, public_method_descriptors
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.roles import INTERNAL_SERVICES
 from tests.support.lab import Lab
 from tests.support.suite import Suite

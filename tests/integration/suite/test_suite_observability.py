@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from tests.support.alert_rules import Prometheus, check_alerts, metrics_in_use, panel_queries, promtool, series_of
 from tests.support.eventually import eventually
 from tests.support.lab import Lab

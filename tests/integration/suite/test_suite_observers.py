@@ -14,7 +14,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually

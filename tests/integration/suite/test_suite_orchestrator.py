@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
-from services.ctl.nodes import Service
+from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.http import fetch

@@ -13,9 +13,9 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import health_pb2_grpc, recovery_pb2
 
-from services.ctl.nodes import Service
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.topology.convert import key_from_proto
 from tests.support.certificates import Authority

@@ -17,8 +17,8 @@ from primacy.consensus.v1 import primary_pb2, registry_pb2
 
 from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
-from services.ctl.nodes import Service
 from services.gateway.rpc import public_methods
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.roles import REQUIRED
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually

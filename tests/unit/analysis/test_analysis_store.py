@@ -8,11 +8,6 @@ from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
-from alembic import command
-from alembic.autogenerate import compare_metadata
-from alembic.config import Config
-from alembic.migration import MigrationContext
-from alembic.script import ScriptDirectory
 
 import services.analysis
 from services.analysis.app import AnalysisApp
@@ -23,6 +18,7 @@ from services.analysis.core.model import AnalysisLimits, TopologyDelta
 from services.analysis.store import CHANGES, LAST, METADATA, SCHEMA_VERSION, ChangelogStore
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
+from tests.support.migrations import assert_migrations_match
 from tests.unit.analysis.builders import PRIMARY, a_primary, a_replica, a_topology, at
 from tests.unit.analysis.test_analysis_app import FakeHealth, FakeSource
 
@@ -137,17 +133,7 @@ def test_old_rows_are_deleted_and_those_of_a_later_version_passed_over(store: Ch
 
 
 def test_migrations_end_with_the_schema_of_a_new_store() -> None:
-    config = Config()
-    config.set_main_option("script_location", str(Path(services.analysis.__path__[0]) / "migrations"))
-    assert ScriptDirectory.from_config(config).get_heads() == [SCHEMA_VERSION]
-    engine = sa.create_engine("sqlite://")
-    with engine.begin() as connection:
-        config.attributes["connection"] = connection
-        command.upgrade(config, "head")
-        context = MigrationContext.configure(connection, opts={"version_table": "analysis_version"})
-        differences = compare_metadata(context, METADATA)
-    engine.dispose()
-    assert differences == []
+    assert_migrations_match(services.analysis, METADATA, "analysis_version", SCHEMA_VERSION)
 
 
 def test_a_store_that_cannot_be_opened_is_told() -> None:

@@ -7,12 +7,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from services.consensus.settings import ConsensusSettings
-from services.ctl.nodes import Service
 from services.ctl.up.layout import ProcessSpec, SuiteOptions, suite_processes
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.configuration import SettingsT, read_settings, service_of
+from services.shared.runtime.nodes import Service
 from services.shared.runtime.values import CONFIG_VARIABLE
 
 OPTIONS = SuiteOptions(

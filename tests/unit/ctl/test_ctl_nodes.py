@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from services.ctl.nodes import NodeAddress, Service, parse_nodes, union
+from services.ctl.nodes import parse_nodes, union
+from services.shared.runtime.nodes import NodeAddress, Service
 
 
 @pytest.mark.parametrize(

@@ -8,12 +8,6 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-import sqlalchemy as sa
-from alembic import command
-from alembic.autogenerate import compare_metadata
-from alembic.config import Config
-from alembic.migration import MigrationContext
-from alembic.script import ScriptDirectory
 
 import services.discovery
 from services.discovery.core.model import Remembered
@@ -22,6 +16,7 @@ from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
 from tests.support.eventually import eventually
+from tests.support.migrations import assert_migrations_match
 from tests.unit.discovery.fleets import instance, key
 
 SOON = timedelta(milliseconds=20)
@@ -62,17 +57,7 @@ def test_instance_that_is_larger_than_a_column_of_mysql_is_kept_without_its_gtid
 
 
 def test_migrations_end_with_the_schema_of_a_new_store() -> None:
-    config = Config()
-    config.set_main_option("script_location", str(Path(services.discovery.__path__[0]) / "migrations"))
-    assert ScriptDirectory.from_config(config).get_heads() == [SCHEMA_VERSION]
-    engine = sa.create_engine("sqlite://")
-    with engine.begin() as connection:
-        config.attributes["connection"] = connection
-        command.upgrade(config, "head")
-        context = MigrationContext.configure(connection, opts={"version_table": "discovery_version"})
-        differences = compare_metadata(context, METADATA)
-    engine.dispose()
-    assert differences == []
+    assert_migrations_match(services.discovery, METADATA, "discovery_version", SCHEMA_VERSION)
 
 
 @pytest.mark.parametrize(
