@@ -192,6 +192,7 @@ class RecoveryApp:
         """Check former primaries, the directory, and blocked findings."""
         if self._state.ready:
             self._former_primary_watcher.update()
+            self._formers.note_outages()
             await self._yield_to_new_findings()
         if self._state.ready and self.node.may_act:
             self._formers.reconcile()

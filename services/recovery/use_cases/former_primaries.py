@@ -81,6 +81,10 @@ class FormerPrimaries:
         self._read_only_in: dict[InstanceKey, datetime | None] = {}
         """The last outage of its primary in which a server was read-only, by the time at which the primary was lost."""
 
+    def note_outages(self) -> None:
+        """Record which servers are read-only while their primary has failed; on every node, since any may lead next."""
+        self._read_only_in.update(read_only_in_outages(self._state.snapshot, self._state.primaries))
+
     def reconcile(self) -> None:
         node_state, topology = self._state, self._policies.topology()
         records = tuple(node_state.records.values())
@@ -93,7 +97,6 @@ class FormerPrimaries:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
         for primary, writers in without_writer(topology, node_state.primaries):
             self._reconcile_cluster(primary, writers)
-        self._read_only_in.update(read_only_in_outages(topology, node_state.primaries))
         for primary, writer in deserted_primaries(topology, node_state.primaries):
             if self._is_check_due(primary) and not (node_state.registry.recoveries_off or self._held_back(primary)):
                 self._recoveries.start(primary.cluster_id, partial(self._adopt, primary, writer))
