@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from services.recovery.core.operations import ChangeSource, ResetRelayLog, StopReplica
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.execute.queries import read_server
 from services.recovery.execute.steps import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import MysqlError
@@ -26,16 +27,19 @@ def renew_relay_log(work: AnyWork, channel: ReplicationChannel) -> None:
     Its account and its settings stay.
 
     Raises:
-        StepFailed: The source does not respond, so the damaged files may be the only copy of some transactions.
+        StepFailed: The damaged files may be the only copy of some transactions. The server may not report what they
+            contain, so the source must respond in any case.
     """
-    source = channel.source
+    source, replica = channel.source, work.read()
     try:
         with work.settings.session(source) as session:
-            read_server(session, Instance(source))
+            only_copy = why_only_copy(replica, source, [read_server(session, Instance(source))])
     except MysqlError as error:
         raise StepFailed(
             f"its relay log is damaged, and is kept while {source} cannot be read: {describe(error)}"
         ) from None
+    if only_copy:
+        raise StepFailed(only_copy)
     stop = StopReplica(channel=channel.name)
     # MariaDB resets the delay and the heartbeat period, too.
     work.send_all((stop, ResetRelayLog(channel.name), ChangeSource.of(channel, source, sql_delay=channel.sql_delay)))
