@@ -51,7 +51,9 @@ COUNTS_ERRORS = (
 
 @pytest.mark.parametrize(("flavor", "version"), VERSIONS)
 async def test_primary_hands_over_dies_and_rejoins(lab: Lab, flavor: Flavor, version: str) -> None:
-    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, version=version, semi_sync=True, options=[COUNTS_ERRORS])
+    # The lab's 5.7.20 may hang when its source side is disabled, like its dump threads in MySQL bug 89370.
+    semi_sync = version != "5.7"
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, version=version, semi_sync=semi_sync, options=[COUNTS_ERRORS])
     assert fleet["p"].version.startswith(version)
     node_state = await LabWorld.of(fleet)
     p, r1, r2 = fleet
