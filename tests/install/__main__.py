@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
 import itertools
 import json
 import re
@@ -232,14 +231,9 @@ async def _empty_systems() -> AsyncIterator[Installation]:
         certificates = directory.path / "certificates"
         Authority(certificates).issue("mysql")
 
-        # Replicas are re-pointed to the names that the nodes use, so the servers must resolve them too.
-        # They report their addresses, which gives each server two endpoints.
+        # Only the nodes resolve the names of the servers. These report their addresses, so each has two endpoints.
         specs = parse_topology(_LAYOUT.topology)
         addresses = {spec.name: address(spec.data_center, 11) for spec in specs}
-        hosts_file = directory.path / "hosts"
-        hosts_file.write_text("".join(f"{ip} {name}\n" for name, ip in addresses.items()))
-        with_hosts = ("unshare", "--mount", "sh", "-ec", 'mount --bind "$0" /etc/hosts; exec "$@"', str(hosts_file))
-        distribution = dataclasses.replace(distribution, program=(*with_hosts, *distribution.program))
 
         servers: list[Server] = []
         for server_id, spec in enumerate(specs, start=1):

@@ -12,10 +12,9 @@ import ipaddress
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from functools import lru_cache
 from typing import Final
 
-from services.shared.topology.key import InstanceKey
+from services.shared.topology.key import InstanceKey, is_address
 
 RETRY: Final = timedelta(seconds=30)
 """Retry interval after a failed or rejected result: longer than a short DNS problem, but not too long for an
@@ -148,16 +147,6 @@ def refusal(host: str, answer: LookupResult) -> str:
     if loopback and host != "localhost":
         return f"{loopback[0]} is this machine's loopback address"
     return ""
-
-
-@lru_cache(maxsize=16384)
-def is_address(host: str) -> bool:
-    """Return whether a host is an IP address, which needs no lookup."""
-    try:
-        ipaddress.ip_address(_bare(host))
-    except ValueError:
-        return False
-    return True
 
 
 def _bare(address: str) -> str:

@@ -414,6 +414,10 @@ class ChangeSource(Operation, frozen=True):
     def at(self, position: BinlogPosition) -> Self:
         return altered(self, config=replace(self.config, position=position))
 
+    def via(self, endpoint: InstanceKey) -> Self:
+        """Return the same operation with another endpoint of its source."""
+        return altered(self, config=replace(self.config, source=endpoint))
+
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (str(change_source(dialect, self.config)),)
 

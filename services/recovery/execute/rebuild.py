@@ -109,7 +109,7 @@ def clone(work: AnyWork) -> StepResult:
     if not state.read_only or state.executed_gtid_set != work.instance.executed_gtid_set:
         return work.failed("it has been writable since its export; its data is unchanged")
     account = work.credentials.cloning or ReplicationAccount(own.user, own.current_password())
-    allow_donor, text = work.sql(Clone(step.source, account.user))
+    allow_donor, text = work.sql(Clone(work.endpoint_of(step.source), account.user))
     earlier_clone = work.session.query(_COMPLETED)[0]
     work.session.change(allow_donor, work.guard, work.limits.statement)
     work.send_all([operation for operation in step.operations if not isinstance(operation, Clone)])

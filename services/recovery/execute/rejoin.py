@@ -14,7 +14,6 @@ from services.recovery.core.operations import (
     ChangeSource,
     Operations,
     ResetReplica,
-    StartReplica,
 )
 from services.recovery.core.positions import channel_from
 from services.recovery.core.replicate_from import configured_delay
@@ -52,7 +51,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
                 raise
             # Not `renew_relay_log`: a clone or a damaged `master.info` may have left a channel without an account.
             kept_out = _create_channel(work, state, source, sequences.remove_channels(state) or (ResetReplica(),))
-    result = await_connected(work, source, None)
+    result = await_connected(work, source, None, _start)
     if result.done and (problem := _why_not_applying(work, state, source)):
         result = work.failed(problem)
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
@@ -64,7 +63,7 @@ def _repoint(work: AnyWork, state: Instance, source: InstanceKey) -> str:
     by_gtid = replace(state, channels=tuple(replace(channel, gtid_positioning=True) for channel in state.channels))
     stop, change, start = sequences.repoint(by_gtid, state.channels[0].source, source)
     work.send_all((stop, change), (start,))
-    return _start(work, start)
+    return _start(work, (start,))
 
 
 def _create_channel(work: Work[AttachCommand], state: Instance, source: InstanceKey, reset: Operations = ()) -> str:
@@ -74,14 +73,14 @@ def _create_channel(work: Work[AttachCommand], state: Instance, source: Instance
         change = ChangeSource(replace(change.config, sql_delay=delay))
     work.send_all(reset, (change, start))
     work.send_all((change,), (start,), account.password)
-    return _start(work, start)
+    return _start(work, (start,))
 
 
-def _start(work: AnyWork, start: StartReplica) -> str:
+def _start(work: AnyWork, start: Operations) -> str:
     """Start a channel; return an addition to the outcome."""
     if work.session.dialect.mariadb:  # Starting its applier lifts the fence for privileged clients.
-        return release_as_replica(work, (start,))
-    work.send_all((start,))
+        return release_as_replica(work, start)
+    work.send_all(start)
     return ""
 
 

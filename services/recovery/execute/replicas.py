@@ -8,6 +8,7 @@ for its end. A replica that already has another source than the failed primary n
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -18,6 +19,7 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
     Operation,
+    Operations,
     RequestPublicKey,
     SetSemiSync,
     StartReplica,
@@ -41,6 +43,7 @@ from services.recovery.execute.steps import (
     StepFailed,
     StillStopping,
     Work,
+    change_to_address,
     end_application_sessions,
     thread_errors,
     when_applied,
@@ -170,18 +173,27 @@ def _receives(replica: Instance, source: InstanceKey) -> bool:
     return channel is not None and channel.io_state is not ThreadState.OFF
 
 
-def await_connected(work: AnyWork, source: InstanceKey, before: ReplicationChannel | None) -> StepResult:
+Starter = Callable[[AnyWork, Operations], object]
+"""Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
+
+
+def await_connected(
+    work: AnyWork, source: InstanceKey, before: ReplicationChannel | None, start: Starter = Work.send_all
+) -> StepResult:
     """Wait until a re-pointed replica replicates; the outcome names settings of its channel that have changed."""
-    channel = await_replicating(work, source, work.limits.connect_wait)
+    channel = await_replicating(work, source, work.limits.connect_wait, start)
     if channel is None or not channel.replicating:
         return work.failed(f"it was re-pointed to {source} but does not replicate: {thread_errors(channel)}")
     changed = changed_settings(before, channel) if before is not None else ()
+    at = "" if channel.endpoint == source else f" at {channel.endpoint}"
     return work.done(
-        f"replicates from {source}" + (f"; settings that changed: {', '.join(changed)}" if changed else "")
+        f"replicates from {source}{at}" + (f"; settings that changed: {', '.join(changed)}" if changed else "")
     )
 
 
-def await_replicating(work: AnyWork, source: InstanceKey, timeout: timedelta) -> ReplicationChannel | None:
+def await_replicating(
+    work: AnyWork, source: InstanceKey, timeout: timedelta, start: Starter = Work.send_all
+) -> ReplicationChannel | None:
     """Return the channel from a source with its settings once both threads run, or as it is when the wait ends."""
     channel, may_request_key = None, work.session.channels_may_request_keys
     for _ in polls(timeout):
@@ -196,6 +208,8 @@ def await_replicating(work: AnyWork, source: InstanceKey, timeout: timedelta) ->
         if channel.io_errno == _NO_KEY and may_request_key:
             _change_receiver(work, channel.name, RequestPublicKey(channel.name))
             may_request_key = False
+        if restart := change_to_address(work, state, source):
+            start(work, (restart,))
     return channel
 
 

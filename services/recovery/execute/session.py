@@ -32,7 +32,6 @@ from services.shared.runtime.exclusive_resource import ExclusiveResource
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.sources import Servers
 
 log = logging.getLogger(__name__)
 
@@ -83,7 +82,7 @@ class FencedSession:
         key: InstanceKey,
         settings: ConnectionSettings,
         token: int,
-        servers: Callable[[], Servers] = TopologySnapshot,
+        servers: Callable[[], TopologySnapshot] = TopologySnapshot,
     ) -> None:
         self.key = key
         self.token = token

@@ -13,7 +13,6 @@ from services.recovery.execute.session import FencedSession
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.sources import Servers
 
 _READER: Final = 0
 """Token of sessions that only read: no executor has it, and the lock is not taken."""
@@ -72,7 +71,7 @@ class ExecutorSettings:
     server_threads: int = 16
     fence_threads: int = 4
     credentials: Credentials = field(default_factory=Credentials)
-    servers: Callable[[], Servers] = TopologySnapshot
+    servers: Callable[[], TopologySnapshot] = TopologySnapshot
     export_dir: Path = Path("exports")
 
     def session(

@@ -25,6 +25,7 @@ from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
+    ChangeSource,
     KillSessions,
     Operation,
     PersistOptions,
@@ -35,11 +36,13 @@ from services.recovery.core.operations import (
     sql_of,
 )
 from services.recovery.core.positions import applied_all, channel_from, executed, missing, received, unapplied
+from services.recovery.core.replicate_from import checks_host_name, endpoint_for
 from services.recovery.execute.queries import (
     Credentials,
     applier_activity,
     read_semi_sync,
     read_server,
+    read_settings,
     with_account,
 )
 from services.recovery.execute.session import FencedSession
@@ -57,6 +60,7 @@ from services.shared.topology.key import InstanceKey
 _UNKNOWN_VARIABLE: Final = 1193
 LOCK_WAIT_TIMEOUT: Final = 1205
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
+_UNKNOWN_HOST: Final = 2005
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
 _KEPT_USERS: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
@@ -128,6 +132,8 @@ class Work(Generic[CommandT_co]):
         Raises:
             LeaseLost, MysqlError: See `FencedSession.change`.
         """
+        if isinstance(operation, ChangeSource):
+            operation = operation.via(self.endpoint_of(operation.config.source))
         match operation:
             case KillSessions():
                 end_application_sessions(self)
@@ -148,6 +154,10 @@ class Work(Generic[CommandT_co]):
                     self.admit(bound)
                 for sql in self.sql(operation):
                     self.session.change(Statement(sql, password), self.guard, bound)
+
+    def endpoint_of(self, source: InstanceKey) -> InstanceKey:
+        """Return the endpoint at which this server is to connect to another one."""
+        return endpoint_for(self.instance, source, self.session.servers())
 
     def send_or_leave(self, operation: Operation, within: timedelta | None = None) -> bool:
         """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
@@ -258,6 +268,27 @@ def when_applied(work: AnyWork, source: InstanceKey) -> Instance:
     return state
 
 
+def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> StartReplica | None:
+    """Give the address of its source to a channel that cannot resolve the name; return the start that must follow.
+
+    Returns:
+        None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
+    """
+    channel, server = channel_from(state, source), work.session.servers().at(source)
+    if channel is None or channel.io_errno != _UNKNOWN_HOST or server is None or server.address is None:
+        return None
+    state = read_settings(work.session, state)
+    channel = channel_from(state, source)
+    if channel is None or checks_host_name(channel) or channel.endpoint == server.address:
+        return None
+    if not applied_all(state, source):
+        return None
+    stop, start = sequences.stop_and_start(state, channel)
+    position = None if channel.gtid_positioning else channel.executed_position
+    work.send_all((stop, ChangeSource.of(channel, server.address, position)), (start,))
+    return start
+
+
 def drain(work: Work[ApplierCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, and watch its progress."""
     state = work.read()
@@ -320,6 +351,8 @@ def _await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet,
             outcome = f"applied its relay log in {time.monotonic() - started:.3f} s"
             return _applied(work, outcome, work.read())
         state = work.read()
+        if work.command.step.kind is StepKind.CATCH_UP and (start := change_to_address(work, state, source)):
+            work.send_all((start,))
         problem = watch.why_stop(state, source, state.executed_gtid_set) or _why_not_receiving(work, state)
         if problem:
             applied = executed(state)

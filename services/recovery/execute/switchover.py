@@ -228,7 +228,7 @@ def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
         work.send(SetReadLock(False))  # Its channel is configured now; the server refuses this under the lock.
         return _lock_out_on_failure(work, lambda: repoint(work))
     kept_out = release_as_replica(work, (StartReplica(),))
-    result = _lock_out_on_failure(work, lambda: await_connected(work, successor, channel))
+    result = _lock_out_on_failure(work, lambda: await_connected(work, successor, channel, release_as_replica))
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 

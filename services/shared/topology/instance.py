@@ -179,6 +179,15 @@ class Instance(Value, frozen=True):
     resolves_elsewhere: bool = False
 
     @property
+    def address(self) -> InstanceKey | None:
+        """The IP endpoint at which a server that is listed by name responds now, IPv4 first; None = there is none."""
+        if not self.addresses or self.key.host in self.addresses or self.key.is_loopback:
+            return None
+        if self.resolves_elsewhere or not self.reading.last_check_valid:
+            return None
+        return InstanceKey(min(self.addresses, key=lambda address: (":" in address, address)), self.key.port)
+
+    @property
     def version_numbers(self) -> tuple[int, ...]:
         """The first two parts of the version as numbers; empty if they are not numbers."""
         parts = self.version.split("-", 1)[0].split(".")[:2]

@@ -78,6 +78,16 @@ def host_fault(text: str) -> str:
     return ""
 
 
+@lru_cache(maxsize=16384)
+def is_address(host: str) -> bool:
+    """Return whether a host is an IP address, which needs no lookup."""
+    try:
+        ip_address(host.partition("%")[0])
+    except ValueError:
+        return False
+    return True
+
+
 @lru_cache(maxsize=65536)
 def _is_loopback(host: str) -> bool:
     try:

@@ -45,7 +45,7 @@ class TopologySnapshot:
 
     @cached_property
     def _names(self) -> Index:
-        """Instances by their additional endpoints."""
+        """Instances by their additional endpoints, and by their address."""
         return _index("_names", self.instances.values())
 
     @cached_property
@@ -115,7 +115,7 @@ Index = Mapping[object, frozenset[InstanceKey]]
 _FEW: Final = 10
 _PLACES: Final[Mapping[str, Callable[[Instance], Iterable[object]]]] = {
     "_replicas": lambda instance: instance.sources,
-    "_names": lambda instance: instance.other_endpoints,
+    "_names": lambda instance: (*instance.other_endpoints, *filter(None, [instance.address])),
     "_uuids": lambda instance: (instance.server_uuid,) if instance.server_uuid else (),
     "_members": lambda instance: (instance.cluster_id,),
 }

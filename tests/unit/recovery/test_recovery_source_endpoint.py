@@ -1,0 +1,48 @@
+"""Whether a replica is re-pointed to the name of its new source, or to its address."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from services.recovery.core.replicate_from import endpoint_for
+from services.shared.topology.channel import ChannelSettings, TlsProfile
+from services.shared.topology.instance import Instance
+from tests.support.recovery.topologies import READ, UNREADABLE, key, primary, replica, snapshot
+
+NAME, ADDRESS, OLD_ADDRESS = key("new"), key("10.0.0.2"), key("10.0.0.1")
+NEW = primary(key=NAME, reading=READ, addresses=("fd00::2", ADDRESS.host))
+BY_NAME, BY_ADDRESS = replica("r1"), replica("r2", configured_source=OLD_ADDRESS)
+VERIFYING = ChannelSettings(tls_profile=TlsProfile(verify_server_certificate=True))
+
+
+@pytest.mark.parametrize(
+    ("server", "others", "expected"),
+    [
+        pytest.param(BY_NAME, [BY_ADDRESS], NAME, id="own channel has a name"),
+        pytest.param(BY_ADDRESS, [BY_NAME], ADDRESS, id="own channel has an address"),
+        pytest.param(
+            replica("r", configured_source=OLD_ADDRESS, tls=True, settings=VERIFYING), [], NAME, id="verifies"
+        ),
+        pytest.param(primary(), [BY_NAME, BY_ADDRESS], NAME, id="a channel of the cluster has a name"),
+        pytest.param(primary(), [BY_ADDRESS], ADDRESS, id="the channels of the cluster have addresses"),
+        pytest.param(primary(), [], NAME, id="former primary of a pair, reached by name"),
+        pytest.param(primary(other_endpoints=(OLD_ADDRESS,)), [], ADDRESS, id="former primary, reached by address"),
+    ],
+)
+def test_name_needs_evidence_that_servers_use_names(server: Instance, others: list[Instance], expected: object) -> None:
+    assert endpoint_for(server, NAME, snapshot(NEW, server, *others)) == expected
+
+
+@pytest.mark.parametrize("doubt", [{"addresses": ()}, {"resolves_elsewhere": True}, {"reading": UNREADABLE}])
+def test_address_is_used_only_while_the_server_responds_there(doubt: dict[str, Any]) -> None:
+    known = snapshot(replace(NEW, **doubt), BY_ADDRESS)
+
+    assert endpoint_for(BY_ADDRESS, NAME, known) == NAME
+    assert known.known_as(ADDRESS) == ADDRESS
+
+
+def test_channel_with_the_address_is_recognised() -> None:
+    assert snapshot(NEW).known_as(ADDRESS) == NAME
