@@ -22,6 +22,8 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """Binary log formats, smaller first: a replica with a binary log may not read a larger format than its own."""
+UNKNOWN_HOST: Final = 2005
+"""The error of an IO thread that cannot resolve the name of its source."""
 
 
 def binlog_format_rank(instance: Instance) -> int:
@@ -81,21 +83,26 @@ def endpoint_for(replica: Instance, source: InstanceKey, snapshot: TopologySnaps
     """Return the endpoint at which a replica is to connect to a server.
 
     That the nodes resolve a name proves nothing about the replica, whose lookup may even hang. So it gets the address
-    if it reaches its current source by an address. Without a channel, those of its cluster decide.
+    if it reaches its current source by an address, or has failed to resolve this name. Without a channel, those of its
+    cluster decide.
     """
     server = snapshot.at(source)
     if server is None or server.address is None or server.key != source:
         return source
     examples = [replica] if replica.channels else snapshot.members(server.cluster_id)
     channels = [channel for example in examples for channel in example.channels if channel.names_source]
+    if any(map(_checks_host_name, channels)):
+        return source
+    if any(channel.endpoint == source and channel.io_errno == UNKNOWN_HOST for channel in channels):
+        return server.address
     if channels:
-        uses_names = any(not is_address(channel.endpoint.host) for channel in channels)
+        uses_names = not all(is_address(channel.endpoint.host) for channel in channels)
     else:  # The only replica was promoted: the endpoints of the former primary show what that one used.
         uses_names = not any(is_address(endpoint.host) for endpoint in (replica.key, *replica.other_endpoints))
-    return source if uses_names or any(map(checks_host_name, channels)) else server.address
+    return source if uses_names else server.address
 
 
-def checks_host_name(channel: ReplicationChannel) -> bool:
+def _checks_host_name(channel: ReplicationChannel) -> bool:
     """Return whether a channel accepts only a certificate for the host that it names."""
     profile = channel.settings and channel.settings.tls_profile
     return channel.tls and bool(profile and profile.verify_server_certificate)

@@ -36,7 +36,7 @@ from services.recovery.core.operations import (
     sql_of,
 )
 from services.recovery.core.positions import applied_all, channel_from, executed, missing, received, unapplied
-from services.recovery.core.replicate_from import checks_host_name, endpoint_for
+from services.recovery.core.replicate_from import UNKNOWN_HOST, endpoint_for
 from services.recovery.execute.queries import (
     Credentials,
     applier_activity,
@@ -60,7 +60,6 @@ from services.shared.topology.key import InstanceKey
 _UNKNOWN_VARIABLE: Final = 1193
 LOCK_WAIT_TIMEOUT: Final = 1205
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
-_UNKNOWN_HOST: Final = 2005
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
 _KEPT_USERS: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
@@ -274,18 +273,16 @@ def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> St
     Returns:
         None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
     """
-    channel, server = channel_from(state, source), work.session.servers().at(source)
-    if channel is None or channel.io_errno != _UNKNOWN_HOST or server is None or server.address is None:
+    channel = channel_from(state, source)
+    if channel is None or channel.io_errno != UNKNOWN_HOST or not applied_all(state, source):
         return None
     state = read_settings(work.session, state)
-    channel = channel_from(state, source)
-    if channel is None or checks_host_name(channel) or channel.endpoint == server.address:
-        return None
-    if not applied_all(state, source):
+    channel, address = channel_from(state, source), endpoint_for(state, source, work.session.servers())
+    if channel is None or address in (source, channel.endpoint):
         return None
     stop, start = sequences.stop_and_start(state, channel)
     position = None if channel.gtid_positioning else channel.executed_position
-    work.send_all((stop, ChangeSource.of(channel, server.address, position)), (start,))
+    work.send_all((stop, ChangeSource.of(channel, address, position)), (start,))
     return start
 
 

@@ -26,6 +26,8 @@ VERIFYING = ChannelSettings(tls_profile=TlsProfile(verify_server_certificate=Tru
         pytest.param(
             replica("r", configured_source=OLD_ADDRESS, tls=True, settings=VERIFYING), [], NAME, id="verifies"
         ),
+        pytest.param(replica("r", source=NAME, io_errno=2005), [], ADDRESS, id="lookup of this name has failed"),
+        pytest.param(replica("r", io_errno=2005), [], NAME, id="name of the dead primary is gone"),
         pytest.param(primary(), [BY_NAME, BY_ADDRESS], NAME, id="a channel of the cluster has a name"),
         pytest.param(primary(), [BY_ADDRESS], ADDRESS, id="the channels of the cluster have addresses"),
         pytest.param(primary(), [], NAME, id="former primary of a pair, reached by name"),
