@@ -26,7 +26,7 @@ import random
 import signal
 import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from primacy.recovery.v1 import health_pb2
@@ -108,7 +108,7 @@ async def _measure(sites: Sites, case: str, *, is_strict: bool) -> dict[str, flo
         if case in _DURATIONS_S:
             await asyncio.sleep(_DURATIONS_S[case])
         else:
-            await eventually(lambda: sites.ledger.writes[-1].server != primary.endpoint, within=_PATIENCE_S)
+            await _await(sites, lambda: sites.ledger.writes[-1].server != primary.endpoint)
     end_time = time.time()
     await _await_protection(sites, accepts_loss=not is_strict)
     healing_s, writes, successor = time.time() - end_time, sites.ledger.since(start_time), await sites.primary()
@@ -159,11 +159,18 @@ async def _await_protection(sites: Sites, *, accepts_loss: bool = False) -> None
         rows = {write.row for write in sites.ledger.since(since) if write.routed and write.server == primary.endpoint}
         return all([rows & await server.rows() for server in sites.servers])
 
+    await _await(sites, is_protected)
+
+
+async def _await(sites: Sites, condition: Callable[[], object]) -> None:
+    """Wait for a condition; if it does not come true, show what primacy reports, and keep the logs."""
     try:
-        await eventually(is_protected, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
+        await eventually(condition, within=_PATIENCE_S, retry_on=(NodeUnavailable, *SQL_ERRORS))
     except AssertionError:
+        progress(f"logs: {sites.copy_logs(BENCH)}")
         newest, *_ = await sites.call(Api.recoveries)
-        progress((await sites.command(f"recoveries {newest.recovery_id}")).out)
+        for line in ("status", f"topology {CLUSTER}", "findings", "blockers", f"recoveries {newest.recovery_id}"):
+            progress((await sites.command(line)).out)
         raise
 
 

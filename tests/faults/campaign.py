@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import shutil
-import tempfile
 import time
 import traceback
 from collections import deque
 from collections.abc import AsyncGenerator, Iterable
-from pathlib import Path
 from typing import Final
 
 from tests.faults.checker import Checker, History
@@ -48,7 +45,7 @@ async def run_rounds(
                 outcome.duration_s = time.time() - outcome.start_time
                 outcome.acknowledged_count = len(sites.ledger.since(outcome.start_time))
                 if outcome.failed and keep_logs:
-                    outcome.note(f"logs: {_copy_logs(sites.directory, outcome.plan.seed)}")
+                    outcome.note(f"logs: {sites.copy_logs(f'faults-{outcome.plan.seed}')}")
                 yield outcome
                 if outcome.abandoned:
                     break
@@ -120,10 +117,3 @@ async def _set_policy(sites: Sites, policy: Policy) -> None:
     # With the default block period of an hour, only the first failover of a cluster would be automatic.
     times = "--block-period 1s --stall-timeout 6s"
     await sites.require(f"policy set {CLUSTER} --replace {policy.value} {times} --reason faults")
-
-
-def _copy_logs(directory: Path, seed: int) -> Path:
-    target = Path(tempfile.mkdtemp(prefix=f"primacy-faults-{seed}-"))
-    for log in (*directory.glob("*/*.log"), *directory.glob("*/*/output.log")):
-        shutil.copy(log, target / "-".join(log.relative_to(directory).parts))
-    return target

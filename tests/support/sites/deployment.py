@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import shlex
+import shutil
 import signal
 import socket
 import ssl
@@ -201,6 +202,13 @@ class Sites:
         file = self._etc / account.user
         file.touch(mode=0o600)
         file.write_text(account.password)
+
+    def copy_logs(self, name: str) -> Path:
+        """Copy the logs of all servers and nodes to a new temporary directory, and return it."""
+        target = Path(tempfile.mkdtemp(prefix=f"primacy-{name}-"))
+        for log in (*self.directory.glob("*/*.log"), *self.directory.glob("*/*/output.log")):
+            shutil.copy(log, target / "-".join(log.relative_to(self.directory).parts))
+        return target
 
     async def _start_proxies(self) -> None:
         tls = shlex.join(["--certificate", f"{self._etc}/haproxy.crt", "--ca-file", f"{self._etc}/ca.pem"])
