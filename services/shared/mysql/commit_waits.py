@@ -21,7 +21,7 @@ _STATES: Final = {  # Commits queue behind one that waits for a replica or for s
     WaitCause.DISK_FULL: ("Waiting for disk space", "Waiting for someone to free space"),
     WaitCause.STORAGE: ("waiting for handler commit", "Commit", "Writing to binlog", "query end"),
     WaitCause.LOCK: ("Waiting for global read lock", "Waiting for commit lock", BACKUP_LOCK),
-    WaitCause.UNKNOWN: ("update", "updating"),
+    WaitCause.UNKNOWN: ("update", "updating", "Update", "Updating"),
 }
 _IDLE_COMMANDS: Final = ("Sleep", "Daemon")
 """Such threads can keep the state of their last statement."""
@@ -45,6 +45,10 @@ def _waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
     return [session for session in sessions if str(session["State"]).startswith(_STATES[cause])]
 
 
+def _slow(sessions: Sequence[Row]) -> list[Row]:
+    return [session for session in active(sessions) if int(session["Time"] or 0) >= _SHORTEST_WAIT_S]
+
+
 def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None:
     """Return what writes wait for; `STORAGE` stands for any long commit, `UNKNOWN` for a long change of rows.
 
@@ -52,14 +56,19 @@ def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None
         log_locked: The binary log is locked. Without this or a waiting commit, a lack of space may concern only the
             temporary file of a query.
     """
-    slow = [session for session in active(sessions) if int(session["Time"] or 0) >= _SHORTEST_WAIT_S]
+    slow = _slow(sessions)
     causes = [cause for cause in _STATES if _waiting(slow, cause)]
     blocks_commits = log_locked or WaitCause.STORAGE in causes
     return next((cause for cause in causes if cause is not WaitCause.DISK_FULL or blocks_commits), None)
 
 
 def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
-    """Return the statement for a counter of disk writes, pending redo writes, and the rows of the largest commit."""
+    """Return the statement for one row about the disk.
+
+    Its columns are `written`, a counter of writes; `row_count`, the size of the largest waiting transaction; and
+    `pending`, whether InnoDB is in a write of its redo log or of a row. Neither a scan nor a wait for a row lock is
+    pending. MariaDB reports only the rows.
+    """
     schema = "information_schema" if dialect.mariadb else "performance_schema"
     status = f"SELECT SUM(VARIABLE_VALUE) FROM {schema}.global_status WHERE VARIABLE_NAME IN"  # noqa: S608
     written = f"({status} ('Innodb_data_written', 'Innodb_data_fsyncs', 'Binlog_bytes_written'))"
@@ -68,8 +77,15 @@ def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
             " + (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name"
             " WHERE EVENT_NAME = 'wait/io/file/sql/binlog')"
         )
+    changing = _waiting(_slow(sessions), WaitCause.UNKNOWN)
+    in_row = "trx_state = 'RUNNING' AND trx_operation_state IN ('inserting', 'updating or deleting')"
     pending = f"({status} ('Innodb_os_log_pending_writes', 'Innodb_os_log_pending_fsyncs')) > 0"
-    committing = ", ".join(str(int(session["Id"])) for session in _waiting(sessions, WaitCause.STORAGE))
-    largest = "SELECT MAX(trx_rows_modified) FROM information_schema.innodb_trx WHERE trx_mysql_thread_id IN"
-    row_count = f"({largest} ({committing}))" if committing else "0"
+    pending += f" OR {_of_transactions(f'MAX({in_row})', changing)}"
+    row_count = _of_transactions("MAX(trx_rows_modified)", [*_waiting(sessions, WaitCause.STORAGE), *changing])
     return f"SELECT {written} AS written, {pending} AS pending, {row_count} AS row_count"
+
+
+def _of_transactions(aggregate: str, sessions: Sequence[Row]) -> str:
+    ids = ", ".join(str(int(session["Id"])) for session in sessions)
+    select = f"SELECT {aggregate} FROM information_schema.innodb_trx WHERE trx_mysql_thread_id IN ({ids})"  # noqa: S608
+    return f"({select})" if ids else "0"

@@ -108,6 +108,32 @@ async def test_stalled_primary_is_replaced_and_acknowledges_nothing(
         await eventually(is_fenced, within=45, message=suite.logs)
 
 
+@pytest.mark.mariadb
+async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: Lab, tmp_path: Path) -> None:
+    require_privileges()
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    primary = fleet.primary
+    async with on_own_disk(primary, tmp_path / "disk") as disk, Suite(fleet, tmp_path, nodes=1) as suite:
+        await primary.execute("CREATE TABLE app.large (id INT PRIMARY KEY, body MEDIUMBLOB)")
+        await suite.settled(fleet)
+        await suite.set_policy(stall_timeout=timedelta(seconds=3))
+        with primary.connect() as holder, holder.cursor() as cursor:
+            cursor.execute("BEGIN")
+            cursor.execute("INSERT INTO app.large VALUES (1, '')")
+            with pytest.raises(pymysql.err.OperationalError, match="1205"):
+                await primary.execute(
+                    "SET innodb_lock_wait_timeout = 9", "INSERT INTO app.large VALUES (1, '')", timeout_s=60
+                )
+        assert not await suite.node(1).recoveries(), "a wait for a row lock is no failure"
+
+        with disk.frozen():  # The row needs a larger file.
+            large = primary.execute("INSERT INTO app.large VALUES (2, REPEAT('x', 200000))", timeout_s=60)
+            insert = asyncio.gather(large, return_exceptions=True)
+            await await_cause(suite, primary, pb.WAIT_CAUSE_STORAGE)
+            await assert_failed_over(suite, fleet, primary)
+        assert all(await insert), "it is not acknowledged"
+
+
 async def other_waits_are_told_apart(suite: Suite, primary: LabInstance, replica: LabInstance) -> None:
     replica.stop()
     with primary.connect() as backup, backup.cursor() as cursor:
