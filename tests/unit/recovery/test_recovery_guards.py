@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.commands import FenceResult, StepResult
 from services.recovery.core.model.plan import Loss, LossState
@@ -22,8 +23,9 @@ from services.recovery.core.safety.no_avoidable_loss import (
 from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_second_writer
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation
-from services.shared.registry.policy import LossRule
+from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import CommitWait, GroupState, MariadbGtidState, WaitCause
@@ -203,6 +205,26 @@ def test_abandoned_transactions(servers: list[Instance], expected: str) -> None:
     assert list(map(str, abandoned(cluster, cluster.snapshot.instances[A]).values())) == (
         [expected] if expected else []
     )
+
+
+CONFIRMED = DurabilityState(primary=key_to_proto(P), strict=True, read_time=NOW - timedelta(minutes=1))
+STRICT = PlanningPolicy(durability=Durability.STRICT, remembered=CONFIRMED)
+FROZEN = mariadb_primary(reading=READ, commit_wait=STALLED.commit_wait)
+BEHIND = mariadb_replica("a", 99)
+LAST_COMMIT: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
+    "it waits, and cannot be sent": ([FROZEN, BEHIND], {}, False),
+    "the primary can send it": ([mariadb_primary(reading=READ), BEHIND], {}, True),
+    "a replica has it": ([FROZEN, BEHIND, mariadb_replica("b", 100)], {}, True),
+    "durability is not strict": ([FROZEN, BEHIND], {"policy": PlanningPolicy()}, True),
+    "a restarted replica may have lost it": ([FROZEN, replace(BEHIND, uptime=timedelta(seconds=1))], {}, True),
+    "the fence has completed it": ([FROZEN, BEHIND], {"fence": FenceResult(1, StepState.DONE, reading=FROZEN)}, True),
+    "MySQL shows only completed commits": ([STALLED, replica("a", 99)], {}, True),
+}
+
+
+@pytest.mark.parametrize(("servers", "facts", "objects"), LAST_COMMIT.values(), ids=LAST_COMMIT)
+def test_last_commit_of_a_stalled_primary(servers: list[Instance], facts: dict[str, Any], objects: bool) -> None:
+    assert bool(why_abandons(situation(*servers, **{"policy": STRICT, **facts}), servers[1])) is objects
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,6 @@ from functools import reduce
 from typing import Final
 
 from services.recovery.core.commands import FenceResult
-from services.recovery.core.durability import is_confirmed_strict, is_disturbed
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -28,7 +27,7 @@ from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.operations import RefuseWriteTransactions, SetSemiSync
 from services.recovery.core.positions import Held, common, executed, missing, union, union_all
 from services.recovery.core.replicate_from import has_filters
-from services.recovery.core.safety.no_avoidable_loss import abandoned
+from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
@@ -56,7 +55,7 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
     acknowledged, evidence = _acknowledged(situation, holdings)
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
-    last = None if is_bounded and _shows_waiting_commits(situation) else executed(situation.primary)
+    last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.primary)
     seen = (last, *(holding.replicated for holding in holdings.values()), *elsewhere)
     lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
 
@@ -104,7 +103,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         *(["no normal shutdown acknowledges its waiting commits"] if primary.flavor is Flavor.MYSQL else []),
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
-    most = received if _shows_waiting_commits(situation) else union(last, received)
+    most = received if shows_waiting_commits(situation) else union(last, received)
     bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, now, has_ended)
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
@@ -162,19 +161,6 @@ def _is_retired(situation: Situation, replica: Instance) -> bool:
         and not replica.reading.last_check_valid
         and (seen_time or situation.now) < state.read_time.ToDatetime(UTC)
     )
-
-
-def _shows_waiting_commits(situation: Situation) -> bool:
-    """Return whether all that only the last reading of an unfenced primary shows was still waiting for a replica.
-
-    The position of MariaDB includes such commits. The replicas had everything when strict durability was confirmed,
-    and unless a server has restarted, they have everything that was acknowledged since.
-    """
-    primary = situation.primary
-    if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
-        return False
-    listed = (instance_of(situation.snapshot, key) for key in situation.policy.acknowledgers)
-    return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas, *listed))
 
 
 def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.recovery.core.durability import is_confirmed_strict, is_disturbed
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.positions import (
@@ -27,11 +28,12 @@ from services.recovery.core.positions import (
     without,
 )
 from services.recovery.core.sequences import NOT_YET_KNOWN
-from services.recovery.core.situation import Situation, read_from
+from services.recovery.core.situation import Situation, instance_of, read_from
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
 
 _OLDEST_READING: Final = timedelta(seconds=30)
 """Discovery's reading of a healthy replica can be this old in the largest fleets."""
@@ -54,7 +56,8 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
 def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidSet]:
     """Return the primary's transactions that a server has not executed, by the reachable member that has them.
 
-    Errant transactions do not count: they never were on the primary, and stay where they are.
+    Errant transactions do not count: they never were on the primary, and stay where they are. Nor do the waiting
+    commits of a stalled primary: it cannot send what it has not synced, and has acknowledged none of them.
     """
     cluster, primary = situation.cluster, situation.primary
     lacking = {
@@ -62,7 +65,22 @@ def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidS
         for member in cluster
         if member.key != target.key and member.reading.last_check_valid
     }
+    if primary.stalled and shows_waiting_commits(situation):
+        lacking.pop(primary.key, None)
     return {holder: transactions for holder, transactions in lacking.items() if transactions}
+
+
+def shows_waiting_commits(situation: Situation) -> bool:
+    """Return whether all that only the last reading of an unfenced primary shows was still waiting for a replica.
+
+    The position of MariaDB includes such commits. The replicas had everything when strict durability was confirmed,
+    and unless a server has restarted, they have everything that was acknowledged since.
+    """
+    primary = situation.primary
+    if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
+        return False
+    listed = (instance_of(situation.snapshot, key) for key in situation.policy.acknowledgers)
+    return not any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas, *listed))
 
 
 def _lacking(target: Instance, holder: Instance, primary: Instance, cluster: Sequence[Instance]) -> GtidSet | None:
