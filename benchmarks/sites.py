@@ -7,7 +7,7 @@ automatic rebuilds and has no block period, so one cluster goes through all case
 | metric | meaning |
 |---|---|
 | `lost_acknowledged_writes` | rows that are missing on the primary afterwards |
-| `two_writers_ms` | from the first acknowledgement of a new primary to the last one of the old primary |
+| `two_writers_ms` | how long after a new primary's first acknowledgement the old one acknowledged new or lost writes |
 | `needless_failovers` | promotions because of a blip |
 | `write_outage_ms` | longest time without an acknowledged write that was kept |
 | `protected_again_s` | from the end of the fault until all servers replicate and the verdict is "healthy" |
@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import random
 import signal
@@ -114,8 +115,10 @@ async def _measure(sites: Sites, case: str, *, is_strict: bool) -> dict[str, flo
     healing_s, writes, successor = time.time() - end_time, sites.ledger.since(start_time), await sites.primary()
     rows = await successor.rows()
     kept_times = sorted(write.acknowledge_time for write in writes if write.row in rows and write.routed)
-    last_old = max(write.acknowledge_time for write in writes if write.server == primary.endpoint)
-    first_new = min((write.acknowledge_time for write in writes if write.server != primary.endpoint), default=last_old)
+    first_new = min((write.acknowledge_time for write in writes if write.server != primary.endpoint), default=math.inf)
+    # A cut can delay a response. If the new primary has that row, it was replicated before the promotion.
+    rivals = (write for write in writes if write.row not in rows or write.send_time > first_new)
+    last_old = max((write.acknowledge_time for write in rivals if write.server == primary.endpoint), default=0)
     metrics = {
         "lost_acknowledged_writes": sum(write.row not in rows for write in writes),
         "two_writers_ms": max(last_old - first_new, 0) * 1000,
