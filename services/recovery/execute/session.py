@@ -48,7 +48,7 @@ _OTHERS: Final = (
     "SELECT PROCESSLIST_ID AS id, ATTR_VALUE AS program FROM performance_schema.session_connect_attrs"
     " WHERE ATTR_NAME = 'program_name' AND ATTR_VALUE LIKE 'primacy:%' AND PROCESSLIST_ID <> CONNECTION_ID()"
 )
-_OWN: Final = "SELECT ID AS id FROM {} WHERE USER = SUBSTRING_INDEX(USER(), '@', 1)"
+_ME: Final = "SELECT SUBSTRING_INDEX(USER(), '@', 1) AS me"
 _KILL_BOUND: Final = timedelta(seconds=1)
 _KILL_EFFECT: Final = timedelta(milliseconds=100)
 """A kill waits for no lock, so the lease alone covers it: a long wait for an applier outlasts the hold of its step."""
@@ -308,7 +308,8 @@ class FencedSession:
 
     def _own_sessions(self) -> frozenset[int]:
         """Return the connection IDs of this account's sessions. Any client may show a token and take the lock."""
-        return frozenset(int(row["id"]) for row in self.query(_OWN.format(self.dialect.processlist))[0])
+        (account,), sessions = self.query(_ME, "SHOW PROCESSLIST")  # Its table would hang on a frozen disk.
+        return frozenset(int(row["Id"]) for row in sessions if row["User"] == account["me"])
 
     def _foreign_holder(self) -> bool:
         """Try the lock again; return whether an application took it again: then it does not block executors."""

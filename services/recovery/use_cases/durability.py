@@ -151,7 +151,7 @@ class DurabilityKeeper:
     async def _check(self, primary: PublishedPrimary, schedule: _Schedule) -> bool:
         """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
         known, index = self._node.situation(primary.endpoint, automatic=True), self._journal_index(primary)
-        if known.primary.reading.has_failed:
+        if known.primary.reading.has_failed or known.primary.stalled:
             return False
         if record := self._state.open_record(primary.cluster_id):
             await self._preempt_copy(known, record.recovery.failed)

@@ -42,7 +42,20 @@ def active(sessions: Sequence[Row]) -> list[Row]:
 
 
 def _waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
-    return [session for session in sessions if str(session["State"]).startswith(_STATES[cause])]
+    return [
+        session
+        for session in sessions
+        if str(session["State"]).startswith(_STATES[cause]) or (cause is WaitCause.STORAGE and _opens_to_write(session))
+    ]
+
+
+def _opens_to_write(session: Row) -> bool:
+    """Return whether a change of rows is opening its table: on a frozen disk, MariaDB may hang there.
+
+    Queries do not count, because those on `information_schema` may open tables for minutes.
+    """
+    statement = str(session.get("Info") or "").lstrip().upper()
+    return session["State"] == "Opening tables" and statement.startswith(("INSERT", "UPDATE", "DELETE", "REPLACE"))
 
 
 def _slow(sessions: Sequence[Row]) -> list[Row]:

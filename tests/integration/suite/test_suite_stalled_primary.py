@@ -17,6 +17,7 @@ from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.recovery.core.safety.single_writer import Waiver
+from services.recovery.execute.session import LOCK
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.outcome import assert_failed_over, ended_recovery
@@ -126,7 +127,10 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
                 )
         assert not await suite.node(1).recoveries(), "a wait for a row lock is no failure"
 
-        with disk.frozen():  # The row needs a larger file.
+        # The fence must also find and end a session that holds its lock, without the disk.
+        with primary.connect() as other, other.cursor() as cursor, contextlib.ExitStack() as thaw:
+            cursor.execute(f"DO GET_LOCK('{LOCK}', 5)")
+            thaw.enter_context(disk.frozen())  # The row needs a larger file.
             large = primary.execute("INSERT INTO app.large VALUES (2, REPEAT('x', 200000))", timeout_s=60)
             insert = asyncio.gather(large, return_exceptions=True)
             await await_cause(suite, primary, pb.WAIT_CAUSE_STORAGE)

@@ -54,3 +54,12 @@ def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None)
     assert (server.commit_wait.cause if server.commit_wait else None) is expected
     assert server.commit_wait is None or server.commit_wait.begin_time <= at(2)
     assert progress.observe(server, server, None, (), at(60)).commit_wait is None
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [("insert into t values (1)", WaitCause.STORAGE), ("SELECT * FROM t", None), (None, None)],
+)
+def test_only_a_write_that_cannot_open_its_table_counts(statement: str | None, expected: WaitCause | None) -> None:
+    session = {"Command": "Query", "State": "Opening tables", "Time": 9, "Info": statement}
+    assert wait_cause([session], log_locked=False) is expected
