@@ -337,6 +337,13 @@ def test_a_server_that_responds_with_an_error_is_not_said_to_be_silent() -> None
     assert "start mysqld" not in down.remedy
 
 
+def test_writes_are_not_advised_on_a_primary_that_has_lost_transactions() -> None:
+    rewound = replace(P, read_only=True, rewind=Rewind(START, f"{MINE}:5-9"))
+    remedies = {notice.kind: notice.remedy for notice in notices(rewound, R1, R2)}
+    assert remedies[A.NO_WRITABLE_PRIMARY] == "see the finding primary-rewound first"
+    assert "primacy failover" in remedies[A.PRIMARY_REWOUND]
+
+
 def test_a_locked_primary_takes_no_writes() -> None:
     (told,) = notices(P, R1, context=judged(FindingKind.LOCKED_SEMI_SYNC_PRIMARY))
     assert (told.kind, told.instance) == (A.NO_WRITABLE_PRIMARY, PRIMARY)

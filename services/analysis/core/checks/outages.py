@@ -106,6 +106,8 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
             "every server of the cluster is a replica",
             f"`primacy topology {view.name}` shows them; `primacy failover {view.name}` promotes one",
         )
+    if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
+        return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
     return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
 
 
