@@ -207,7 +207,8 @@ def test_abandoned_transactions(servers: list[Instance], expected: str) -> None:
     )
 
 
-CONFIRMED = DurabilityState(primary=key_to_proto(P), strict=True, read_time=NOW - timedelta(minutes=1))
+CONFIRMED = DurabilityState(primary=key_to_proto(P), strict=True)
+CONFIRMED.read_time.FromDatetime(NOW - timedelta(minutes=1))
 STRICT = PlanningPolicy(durability=Durability.STRICT, remembered=CONFIRMED)
 FROZEN = mariadb_primary(reading=READ, commit_wait=STALLED.commit_wait)
 BEHIND = mariadb_replica("a", 99)
