@@ -308,8 +308,9 @@ class FencedSession:
 
     def _own_sessions(self) -> frozenset[int]:
         """Return the connection IDs of this account's sessions. Any client may show a token and take the lock."""
-        (account,), sessions = self.query(_ME, "SHOW PROCESSLIST")  # Its table would hang on a frozen disk.
-        return frozenset(int(row["Id"]) for row in sessions if row["User"] == account["me"])
+        account, sessions = self.query(_ME, "SHOW PROCESSLIST")  # Its table would hang on a frozen disk.
+        names = {row["me"] for row in account}
+        return frozenset(int(row["Id"]) for row in sessions if row["User"] in names)
 
     def _foreign_holder(self) -> bool:
         """Try the lock again; return whether an application took it again: then it does not block executors."""

@@ -141,7 +141,9 @@ def _shows_newer_executor(statement: str) -> Answer:
         return [{"got": 1, "holder": None, "mine": 1}]
     if "session_connect_attrs" in statement:
         return [{"id": 7, "program": "primacy:999"}]
-    return [{"id": 7}] if statement.startswith("SELECT ID AS id") else None
+    if statement.endswith(" AS me"):
+        return [{"me": "user"}]
+    return [{"Id": 7, "User": "user"}] if statement == "SHOW PROCESSLIST" else None
 
 
 @pytest.mark.parametrize("is_renewed", [True, False])
