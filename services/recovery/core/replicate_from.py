@@ -82,9 +82,9 @@ def why_not_replicate_from(
 def endpoint_for(replica: Instance, source: InstanceKey, snapshot: TopologySnapshot) -> InstanceKey:
     """Return the endpoint at which a replica is to connect to a server.
 
-    That the nodes resolve a name proves nothing about the replica, whose lookup may even hang. So it gets the address
-    if it reaches its current source by an address, or has failed to resolve this name. Without a channel, those of its
-    cluster decide.
+    A name that resolves on the nodes may fail or hang on the replica. The result is therefore the address if its
+    channel uses an address, or has failed to resolve this name. For a server without a channel, those of its cluster
+    count. A channel that verifies the host name always gets the name.
     """
     server = snapshot.at(source)
     if server is None or server.address is None or server.key != source:

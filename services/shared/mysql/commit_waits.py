@@ -80,7 +80,7 @@ def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
 
     Its columns are `written`, a counter of writes; `row_count`, the size of the largest waiting transaction; and
     `pending`, whether InnoDB is in a write of its redo log or of a row. Neither a scan nor a wait for a row lock is
-    pending. MariaDB reports only the rows.
+    pending. MariaDB does not report writes of the redo log.
     """
     schema = "information_schema" if dialect.mariadb else "performance_schema"
     status = f"SELECT SUM(VARIABLE_VALUE) FROM {schema}.global_status WHERE VARIABLE_NAME IN"  # noqa: S608
