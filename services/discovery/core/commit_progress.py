@@ -38,15 +38,25 @@ class CommitProgress:
             activity: The row of `select_disk_activity`; empty = not read.
         """
         self.stands_still = instance.read_only is False and _position(before) == _position(instance)
-        if cause is WaitCause.UNKNOWN:  # It may as well scan a table, or wait for a row lock.
-            cause = WaitCause.STORAGE if activity and int(activity[0]["pending"] or 0) else None
         if cause is None or not self.stands_still:
-            self._written = None
+            cause = self._written = None
+        elif cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
+            cause = self._by_disk_activity(cause, activity, now)
+        if cause is None:
             return instance if instance.commit_wait is None else altered(instance, commit_wait=None)
-        if cause is WaitCause.STORAGE and not self._is_disk_idle(activity, now):
-            cause = WaitCause.BUSY
         wait = before.commit_wait
         return altered(instance, commit_wait=wait if wait and wait.cause is cause else CommitWait(now, cause))
+
+    def _by_disk_activity(self, cause: WaitCause, activity: Rows, now: datetime) -> WaitCause | None:
+        """Return the cause of a long commit (`STORAGE`) or of a long change of rows (`UNKNOWN`).
+
+        Both verdicts need evidence: that the disk has failed, and that a long change of rows is harmless.
+        """
+        disk, is_idle = activity[0] if activity else {}, self._is_disk_idle(activity, now)
+        if cause is WaitCause.STORAGE or int(disk.get("pending") or 0):
+            return WaitCause.STORAGE if is_idle else WaitCause.BUSY
+        is_writing = disk.get("written") is not None and not is_idle
+        return None if is_writing or int(disk.get("row_locked") or 0) else WaitCause.UNKNOWN
 
     def _is_disk_idle(self, activity: Rows, now: datetime) -> bool:
         if not activity or (written := activity[0]["written"]) is None:

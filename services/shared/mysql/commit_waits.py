@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -23,11 +24,15 @@ _STATES: Final = {  # Commits queue behind one that waits for a replica or for s
     WaitCause.LOCK: ("Waiting for global read lock", "Waiting for commit lock", BACKUP_LOCK),
     WaitCause.UNKNOWN: ("update", "updating", "Update", "Updating"),
 }
+_CHANGE_OF_ROWS: Final = re.compile(
+    r"\s*(/\*.*?\*/\s*)*(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
+)
 _IDLE_COMMANDS: Final = ("Sleep", "Daemon")
 """Such threads can keep the state of their last statement."""
 _SELECT_THREADS: Final = (
     "SELECT PROCESSLIST_ID AS Id, PROCESSLIST_USER AS User, PROCESSLIST_COMMAND AS Command, PROCESSLIST_TIME AS Time,"
-    " PROCESSLIST_STATE AS State FROM performance_schema.threads WHERE PROCESSLIST_ID <> CONNECTION_ID()"
+    " PROCESSLIST_STATE AS State, CONVERT(LEFT(PROCESSLIST_INFO, 100) USING ascii) AS Info"
+    " FROM performance_schema.threads WHERE PROCESSLIST_ID <> CONNECTION_ID()"
     " AND PROCESSLIST_COMMAND IN ('Query', 'Execute', 'Killed') AND NOT PROCESSLIST_STATE <=> 'Waiting for backup lock'"
 )
 
@@ -41,21 +46,14 @@ def active(sessions: Sequence[Row]) -> list[Row]:
     return [session for session in sessions if session["Command"] not in _IDLE_COMMANDS]
 
 
+def _cause_of(session: Row) -> WaitCause | None:
+    """Return the cause that the state of a session stands for; `UNKNOWN` for a change of rows in any other state."""
+    listed = (cause for cause, states in _STATES.items() if str(session["State"]).startswith(states))
+    return next(listed, WaitCause.UNKNOWN if _CHANGE_OF_ROWS.match(str(session.get("Info"))) else None)
+
+
 def _waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
-    return [
-        session
-        for session in sessions
-        if str(session["State"]).startswith(_STATES[cause]) or (cause is WaitCause.STORAGE and _opens_to_write(session))
-    ]
-
-
-def _opens_to_write(session: Row) -> bool:
-    """Return whether a change of rows is opening its table: on a frozen disk, MariaDB may hang there.
-
-    Queries do not count, because those on `information_schema` may open tables for minutes.
-    """
-    statement = str(session.get("Info") or "").lstrip().upper()
-    return session["State"] == "Opening tables" and statement.startswith(("INSERT", "UPDATE", "DELETE", "REPLACE"))
+    return [session for session in sessions if _cause_of(session) is cause]
 
 
 def _slow(sessions: Sequence[Row]) -> list[Row]:
@@ -78,9 +76,13 @@ def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None
 def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
     """Return the statement for one row about the disk.
 
-    Its columns are `written`, a counter of writes; `row_count`, the size of the largest waiting transaction; and
-    `pending`, whether InnoDB is in a write of its redo log or of a row. Neither a scan nor a wait for a row lock is
-    pending. MariaDB does not report writes of the redo log.
+    Its columns:
+
+    - `written`: a counter of writes.
+    - `row_count`: the size of the largest waiting transaction.
+    - `pending`: whether InnoDB is in a write of its redo log or of a row. Neither a scan nor a wait for a lock is
+      pending. MariaDB does not report writes of the redo log, and on a frozen disk it may hang as it opens the table.
+    - `row_locked`: whether every long change of rows waits for a row lock.
     """
     schema = "information_schema" if dialect.mariadb else "performance_schema"
     status = f"SELECT SUM(VARIABLE_VALUE) FROM {schema}.global_status WHERE VARIABLE_NAME IN"  # noqa: S608
@@ -94,8 +96,11 @@ def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:
     in_row = "trx_state = 'RUNNING' AND trx_operation_state IN ('inserting', 'updating or deleting')"
     pending = f"({status} ('Innodb_os_log_pending_writes', 'Innodb_os_log_pending_fsyncs')) > 0"
     pending += f" OR {_of_transactions(f'MAX({in_row})', changing)}"
+    if dialect.mariadb and any(session["State"] == "Opening tables" for session in changing):
+        pending = "1"
+    row_locked = _of_transactions(f"SUM(trx_state = 'LOCK WAIT') = {len(changing)}", changing)
     row_count = _of_transactions("MAX(trx_rows_modified)", [*_waiting(sessions, WaitCause.STORAGE), *changing])
-    return f"SELECT {written} AS written, {pending} AS pending, {row_count} AS row_count"
+    return f"SELECT {written} AS written, {pending} AS pending, {row_locked} AS row_locked, {row_count} AS row_count"
 
 
 def _of_transactions(aggregate: str, sessions: Sequence[Row]) -> str:

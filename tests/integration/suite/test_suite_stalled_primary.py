@@ -50,6 +50,7 @@ async def on_own_disk(server: LabInstance, path: Path) -> AsyncIterator[Disk]:
 async def await_cause(suite: Suite, server: LabInstance, cause: int) -> None:
     async def is_reported() -> bool:
         instance = (await suite.node(1).instances())[server.endpoint]
+        assert instance.HasField("commit_wait"), instance.reading
         assert instance.commit_wait.cause == cause, (instance.commit_wait, instance.reading)
         return True
 
@@ -125,6 +126,7 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
                 await primary.execute(
                     "SET innodb_lock_wait_timeout = 9", "INSERT INTO app.large VALUES (1, '')", timeout_s=60
                 )
+            assert not (await suite.node(1).instances())[primary.endpoint].HasField("commit_wait")
         assert not await suite.node(1).recoveries(), "a wait for a row lock is no failure"
 
         # The fence must also find and end a session that holds its lock, without the disk.
@@ -139,6 +141,12 @@ async def test_primary_whose_writes_hang_before_their_commit_is_replaced(lab: La
 
 
 async def other_waits_are_told_apart(suite: Suite, primary: LabInstance, replica: LabInstance) -> None:
+    with primary.connect() as holder, holder.cursor() as cursor:
+        cursor.execute("LOCK TABLES app.writes READ")  # The state of the writes stands for none of the causes.
+        commits = write(primary)
+        await await_cause(suite, primary, pb.WAIT_CAUSE_UNSPECIFIED)
+        assert not await is_critical(suite)
+    assert not any(await commits)
     replica.stop()
     with primary.connect() as backup, backup.cursor() as cursor:
         cursor.execute("FLUSH TABLES WITH READ LOCK")

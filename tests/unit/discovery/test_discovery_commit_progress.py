@@ -33,7 +33,9 @@ STATES = {
         pytest.param({"storage_s": 9, "rows": 1_000_000}, WaitCause.BUSY, id="huge_commit"),
         pytest.param({"storage_s": 9, "semi_sync_s": 9}, WaitCause.SEMI_SYNC, id="behind_semi_sync"),
         pytest.param({"lock_s": 9}, WaitCause.LOCK, id="backup"),
-        pytest.param({"update_s": 9}, None, id="row_lock"),
+        pytest.param({"update_s": 9, "row_locked": 1}, None, id="row_lock"),
+        pytest.param({"update_s": 9, "bytes_per_s": 1}, None, id="large_update"),
+        pytest.param({"update_s": 9}, WaitCause.UNKNOWN, id="update_without_progress"),
         pytest.param({"update_s": 9, "pending": 1}, WaitCause.STORAGE, id="frozen_before_commit"),
     ],
 )
@@ -47,6 +49,7 @@ def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None)
             {
                 "written": second * facts.get("bytes_per_s", 0),
                 "pending": facts.get("pending"),
+                "row_locked": facts.get("row_locked"),
                 "row_count": facts.get("rows"),
             }
         ]
@@ -58,8 +61,13 @@ def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None)
 
 @pytest.mark.parametrize(
     ("statement", "expected"),
-    [("insert into t values (1)", WaitCause.STORAGE), ("SELECT * FROM t", None), (None, None)],
+    [
+        ("insert into t values (1)", WaitCause.UNKNOWN),
+        ("/* shop */ /* cart */\nDELETE FROM t", WaitCause.UNKNOWN),
+        ("SELECT * FROM t FOR UPDATE", None),
+        (None, None),
+    ],
 )
-def test_only_a_write_that_cannot_open_its_table_counts(statement: str | None, expected: WaitCause | None) -> None:
-    session = {"Command": "Query", "State": "Opening tables", "Time": 9, "Info": statement}
+def test_only_a_write_counts_in_an_unlisted_state(statement: str | None, expected: WaitCause | None) -> None:
+    session = {"Command": "Query", "State": "System lock", "Time": 9, "Info": statement}
     assert wait_cause([session], log_locked=False) is expected
