@@ -30,6 +30,7 @@ _FAILOVER_S: Final = 15.0
 _REACTION_S: Final = 8.0
 _SETTLE_S: Final = 45.0
 _PENDING_S: Final = 4.0
+_SECOND_WRITER: Final = (analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER, analysis_pb2.FINDING_KIND_SEVERAL_PRIMARIES)
 _POLL_S: Final = 0.25
 
 
@@ -208,7 +209,10 @@ class Checker:
         await self.forbid(Violation.VERDICTS_DIFFER, difference)
 
     async def check_settles(self) -> None:
-        """Without faults, recoveries end, the nodes agree, and at most one server acknowledges writes."""
+        """Without faults, recoveries end, the nodes agree, and at most one server acknowledges writes.
+
+        If the policy of the round forbids changes, a critical finding must name the second writer instead.
+        """
 
         async def unsettled() -> str:
             if not await self._sites.is_monitored():
@@ -217,6 +221,8 @@ class Checker:
 
         async def writers() -> str:
             servers = sorted({write.server for write in self._sites.ledger.since(time.time() - 1)})
+            if len(servers) > 1 and not self.outcome.plan.policy.acts:
+                servers = sorted(set(servers) - await self._reported_rivals())
             return f"{' and '.join(servers)} acknowledge writes" if len(servers) > 1 else ""
 
         await self.forbid(Violation.NOT_SETTLED, unsettled, _SETTLE_S)
@@ -254,10 +260,8 @@ class Checker:
         self.outcome.lost_count += len(lost)
         promotions = sorted(history.promotions, key=lambda promotion: promotion.end_time)
         # Rows on a writer that a critical finding names are not lost silently: an operator decides about them.
-        findings = await self._sites.call(Api.findings) if lost and self._manual else ()
-        self._rivals |= {
-            finding.instance for finding in findings if finding.kind == analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER
-        }
+        if lost and self._manual:
+            self._rivals |= await self._reported_rivals()
         lost = [write for write in lost if write.server not in self._rivals]
         for violation, evidence in judge_loss(lost, promotions, history.restarts).items():
             self.outcome.violate(violation, evidence)
@@ -276,6 +280,13 @@ class Checker:
             return "; ".join(f"{finding_text(finding)}: {finding.description}" for finding in critical)
 
         await self.forbid(Violation.FALSE_ALARM, alarms)
+
+    async def _reported_rivals(self) -> set[str]:
+        """Return the servers that a critical finding names as writers beside the published primary."""
+        findings = await self._sites.call(Api.findings)
+        critical = (finding for finding in findings if finding.severity == analysis_pb2.SEVERITY_CRITICAL)
+        named = {finding.instance for finding in critical if finding.kind in _SECOND_WRITER}
+        return named - {await self._sites.call(Api.primary)}
 
     async def _read_recoveries(self) -> str:
         """Record the recoveries that have ended; return one that still runs, in words."""
