@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -30,6 +30,8 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 SETTLED: Final = timedelta(seconds=10)
 """A reading contradicts an entry only if it is newer by this much: a poll interval plus usual clock differences."""
+_JUST_RESTARTED: Final = timedelta(minutes=1)
+"""A primary that has been in use for longer since its return is not fenced in favor of another server."""
 
 
 def _leads(instance: Instance | None) -> bool:
@@ -230,15 +232,52 @@ def deserted_primaries(
                 yield entry, member
 
 
-def read_only_in_outages(
-    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
-) -> Iterator[tuple[InstanceKey, datetime | None]]:
-    """Yield the read-only members of clusters whose primary has failed, each with the primary's last response."""
-    for entry in primaries.values():
-        failed = snapshot.instances.get(entry.endpoint)
-        if failed is not None and failed.reading.has_failed:
-            members = snapshot.members(entry.cluster_id)
-            yield from ((member.key, failed.reading.last_seen_time) for member in members if member.read_only)
+@dataclass(frozen=True, slots=True)
+class _ManualPromotion:
+    """A server that acted as a primary during an outage, in which it had been read-only before.
+
+    Attributes:
+        lost_time: The last response of the published primary before the outage.
+        seen_time: When this was last seen to be so.
+    """
+
+    instance: InstanceKey
+    epoch: int
+    lost_time: datetime
+    seen_time: datetime
+
+
+class ManualPromotions:
+    """Remembers which servers became primaries during an outage of the published one, and not by a failover."""
+
+    def __init__(self) -> None:
+        self._read_only_in: dict[InstanceKey, datetime] = {}
+        """The last outage in which a server was read-only, by the time at which the primary was lost."""
+        self._by_cluster: dict[str, _ManualPromotion] = {}
+
+    def observe(self, snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary], now: datetime) -> None:
+        for entry in primaries.values():
+            failed = snapshot.instances.get(entry.endpoint)
+            if failed is None or not failed.reading.has_failed or (lost_time := failed.reading.last_seen_time) is None:
+                continue
+            for member in snapshot.members(entry.cluster_id):
+                if member.read_only:
+                    self._read_only_in[member.key] = lost_time
+                elif member.leads and member.group is None and self._read_only_in.get(member.key) == lost_time:
+                    self._by_cluster[entry.cluster_id] = _ManualPromotion(member.key, entry.epoch, lost_time, now)
+
+    def successor(self, entry: PublishedPrimary, snapshot: TopologySnapshot, now: datetime) -> Instance | None:
+        """Return the server that has taken the place of a published primary, if that has failed or just restarted."""
+        promotion = self._by_cluster.get(entry.cluster_id)
+        if promotion is None or promotion.epoch != entry.epoch or now > promotion.seen_time + _JUST_RESTARTED:
+            return None
+        primary, promoted = instance_of(snapshot, entry.endpoint), instance_of(snapshot, promotion.instance)
+        seen_time, uptime = primary.reading.last_seen_time, primary.uptime
+        has_restarted = seen_time is not None and uptime is not None and seen_time - uptime > promotion.lost_time
+        return promoted if promoted.leads and (primary.reading.has_failed or has_restarted) else None
+
+    def forget(self, cluster_id: str) -> None:
+        self._by_cluster.pop(cluster_id, None)
 
 
 def absent_formers(

@@ -2,7 +2,8 @@
 
 Writable former primaries are made read-only; the others may rejoin. A primary that came back read-only from a restart
 is made writable. If the published primary is read-only for another reason, an operator may have moved the role. A
-setting made on a running server is respected; the startup value of a server is not a decision about its role.
+setting made on a running server is respected; the startup value of a server is not a decision about its role. So a
+primary that starts writable after an operator has promoted another server is fenced, although it is still published.
 
 A hung primary that was replaced is still writable when it continues. Discovery would notice this only at its next
 probe, too late for connected applications. So a query waits at each of these servers, on a session that was opened
@@ -23,11 +24,11 @@ from types import TracebackType
 from typing import Final, Self
 
 from services.recovery.core.directory import (
+    ManualPromotions,
     absent_formers,
     deserted_primaries,
     is_present,
     locked_out_primaries,
-    read_only_in_outages,
     returned_primaries,
     without_writer,
 )
@@ -47,7 +48,6 @@ from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.situation import instance_of
 from services.recovery.node.node import RecoveryNode
 from services.recovery.use_cases.new_recoveries import attachment, fence_of_former, reopening
 from services.recovery.use_cases.recoveries import Recoveries
@@ -78,20 +78,25 @@ class FormerPrimaries:
         self._planned: dict[InstanceKey, datetime] = {}
         self._attached: dict[InstanceKey, datetime | None] = {}
         """When a server was last seen replicating from the primary; an operator may have attached it by SQL."""
-        self._read_only_in: dict[InstanceKey, datetime | None] = {}
-        """The last outage of its primary in which a server was read-only, by the time at which the primary was lost."""
+        self._manual = ManualPromotions()
 
     def note_outages(self) -> None:
-        """Record which servers are read-only while their primary has failed; on every node, since any may lead next."""
-        self._read_only_in.update(read_only_in_outages(self._state.snapshot, self._state.primaries))
+        """Record what happens to servers while their primary has failed; on every node, since any may lead next."""
+        self._manual.observe(self._state.snapshot, self._state.primaries, utc_now())
 
     def reconcile(self) -> None:
-        node_state, topology = self._state, self._policies.topology()
+        node_state, topology, now = self._state, self._policies.topology(), utc_now()
         records = tuple(node_state.records.values())
+        replaced = set()
+        for primary in node_state.primaries.values():
+            if (successor := self._manual.successor(primary, topology, now)) is not None:
+                replaced.add(primary.cluster_id)
+                self._fence_replaced(primary, successor)
         returned = returned_primaries(topology, node_state.primaries, node_state.passed_over, records)
         locked_out = locked_out_primaries(topology, node_state.primaries, records)
         for primary, instance in (*returned, *locked_out):
-            self.fence(primary, instance)
+            if primary.cluster_id not in replaced:
+                self.fence(primary, instance)
         for cluster_id, key in fenced_by_other_recoveries(records):
             if cluster_id in node_state.primaries and key in topology.instances:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
@@ -134,13 +139,27 @@ class FormerPrimaries:
         Any other writer may have been detached long ago, so it must lack nothing known.
         """
         recovery = self._failover(primary, f"the primary has failed, and an operator has promoted {writer.key}")
-        lost_time = instance_of(self._state.snapshot, primary.endpoint).reading.last_seen_time
-        if is_chosen := lost_time is not None and self._read_only_in.get(writer.key) == lost_time:
+        successor = self._manual.successor(primary, self._state.snapshot, utc_now())
+        if is_chosen := successor is not None and successor.key == writer.key:
             recovery = replace(recovery, terms=Terms(target=writer.key))
         adoption = self._plan_if_due(recovery)
         is_acceptable = adoption and (is_chosen or not adoption.loss.gtid_set)
         if is_acceptable and not await self._node.executor.is_as_started(writer):
             await self._recoveries.run(recovery)
+
+    def _fence_replaced(self, primary: PublishedPrimary, successor: Instance) -> None:
+        """Fence a published primary that has started writable beside the server that an operator has promoted."""
+        restarted, executor = self._state.snapshot.instances[primary.endpoint], self._node.executor
+
+        async def fence() -> None:
+            if await executor.is_as_started(restarted) and not await executor.is_as_started(successor):
+                in_its_place = replace(primary, endpoint=successor.key, server_uuid=successor.server_uuid)
+                await self._recoveries.run(fence_of_former(self._node, in_its_place, restarted))
+            else:
+                self._manual.forget(primary.cluster_id)
+
+        if restarted.leads and not restarted.co_primary and self._may_fence(primary, restarted):
+            self._recoveries.start(primary.cluster_id, fence)
 
     def _failover(self, primary: PublishedPrimary, description: str) -> Recovery:
         recovery = reopening(self._node, primary)

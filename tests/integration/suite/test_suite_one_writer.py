@@ -124,3 +124,30 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         restarted = await ended(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, r1)
         assert restarted.state == recovery_pb2.Recovery.STATE_SUCCEEDED, restarted
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000002)")
+
+
+async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is_fenced(
+    lab: Lab, tmp_path: Path
+) -> None:
+    fleet = await lab.deploy("p -> r1 r2")
+    p, r1, _ = fleet
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet)
+        await suite.set_policy(fence_required=True)  # Without a fencing hook, no failover adopts the replica.
+        node = suite.node(1)
+
+        async def has_failed() -> bool:
+            return any(finding.instance == p.endpoint and finding.actionable for finding in await node.findings())
+
+        async def is_promoted() -> bool:
+            return instance_from_proto((await node.instances())[r1.endpoint]).leads
+
+        p.kill()
+        await eventually(has_failed, within=20)
+        await r1.execute("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
+        await r1.execute("INSERT INTO app.writes (id) VALUES (1000000)")
+        await eventually(is_promoted, within=20)
+        await p.restart()  # Writable, as it was deployed.
+        fenced = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        assert (fenced.state, fenced.successor) == (recovery_pb2.Recovery.STATE_SUCCEEDED, r1.endpoint), fenced
+        assert await writable(tuple(fleet)) == [r1]
