@@ -10,6 +10,7 @@ import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from services.shared.registry.policy import WithoutObservers
 from services.shared.topology.convert import instance_from_proto
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
@@ -132,8 +133,8 @@ async def test_primary_that_starts_writable_beside_a_replica_promoted_by_hand_is
     fleet = await lab.deploy("p -> r1 r2")
     p, r1, _ = fleet
     async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.set_policy(min_observers=2, without_observers=WithoutObservers.WAIT)  # No failover starts.
         await suite.settled(fleet)
-        await suite.set_policy(fence_required=True)  # Without a fencing hook, no failover adopts the replica.
         node = suite.node(1)
 
         async def has_failed() -> bool:
