@@ -48,6 +48,7 @@ from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
 from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.situation import instance_of
 from services.recovery.node.node import RecoveryNode
 from services.recovery.use_cases.new_recoveries import attachment, fence_of_former, reopening
 from services.recovery.use_cases.recoveries import Recoveries
@@ -149,7 +150,7 @@ class FormerPrimaries:
 
     def _fence_replaced(self, primary: PublishedPrimary, successor: Instance) -> None:
         """Fence a published primary that has started writable beside the server that an operator has promoted."""
-        restarted, executor = self._state.snapshot.instances[primary.endpoint], self._node.executor
+        restarted, executor = instance_of(self._state.snapshot, primary.endpoint), self._node.executor
 
         async def fence() -> None:
             if await executor.is_as_started(restarted) and not await executor.is_as_started(successor):

@@ -25,8 +25,9 @@ _STATES: Final = {  # Commits queue behind one that waits for a replica or for s
     WaitCause.UNKNOWN: ("update", "updating", "Update", "Updating"),
 }
 _CHANGE_OF_ROWS: Final = re.compile(
-    r"\s*(/\*.*?\*/\s*)*(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
+    r"\s*(?>/\*.*?\*/\s*)*(INSERT|UPDATE|DELETE|REPLACE|LOAD)\b", re.IGNORECASE | re.DOTALL
 )
+"""The group is atomic: otherwise each comment of a client's statement doubles the time of a failing match."""
 _IDLE_COMMANDS: Final = ("Sleep", "Daemon")
 """Such threads can keep the state of their last statement."""
 _SELECT_THREADS: Final = (
