@@ -64,7 +64,7 @@ $(VENV)/.complete: $(UV) pyproject.toml uv.lock protos/pyproject.toml protos/hat
 	@$(UV) sync --quiet --locked --compile-bytecode
 	@touch $@
 
-stores: setup ## Get etcd, Consul, ZooKeeper, HAProxy, Prometheus and Chromium for the tests (kept in .cache)
+stores: setup ## Get etcd, Consul, ZooKeeper, HAProxy, Prometheus, BIND and Chromium for the tests (kept in .cache)
 	@$(PYTHON) -m tests.support.lab install-stores
 
 protos: setup ## Build the wheel of the contracts with its stubs into dist/
@@ -94,7 +94,7 @@ lint: setup breaking ## ruff, mypy --strict, import-linter, buf
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
 
 API_LINTER := .cache/api-linter-$(API_LINTER_VERSION)/api-linter
-INTERNAL_PROTOS := %/raft.proto %/lease.proto %/journal.proto %/state.proto %/verdict.proto %/node_report.proto
+INTERNAL_PROTOS := %/raft.proto %/lease.proto %/journal.proto %/state.proto %/verdict.proto %/node_report.proto %/agent.proto
 
 lint-api: $(API_LINTER) ## Check the public API with Google's api-linter; needs Go
 	@cd protos && ../$(API_LINTER) --config api-linter.yaml --output-format github --set-exit-status \
@@ -156,7 +156,7 @@ examples: setup default-lab ## Build the programs in examples/ and run them thro
 	esac); done
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples $(LANGUAGES)
 
-bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000]
+bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000] [AGENT=1]
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 
@@ -173,9 +173,9 @@ chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUT
 
 faults: MINUTES = 30
 faults: SEED = 0
-faults: setup default-lab ## Random faults in three sites, as root: make faults MINUTES=30 [SEED=0] [ROUNDS=300] [JOBS=2], or REPLAY=117
+faults: setup default-lab ## Random faults in three sites, as root: make faults MINUTES=30 [SEED=0] [ROUNDS=300] [JOBS=2] [AGENT=0], or REPLAY=117
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.faults --minutes $(MINUTES) --seed $(SEED) --jobs $(JOBS) $(if $(ROUNDS),--rounds $(ROUNDS)) \
-	  $(if $(REPLAY),--replay $(REPLAY))
+	  $(if $(REPLAY),--replay $(REPLAY)) $(if $(AGENT),--agents $(AGENT))
 
 fuzz: MINUTES = 10
 fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10

@@ -12,6 +12,9 @@ application behind a real HAProxy, `client` with one whose SQLAlchemy engine use
 `kill`, in turn without telemetry and with traces and metrics sent to an OpenTelemetry receiver on this machine.
 `FLAVOR=mariadb` measures MariaDB.
 
+`AGENT=1` measures each flavour with and without an agent on the primary's host, with the profile and with `small`, and
+ends with a table of the medians.
+
 `vanish` drops every packet to and from the primary, in both directions, as after a power cut. The runs are shared out
 among MySQL and MariaDB, with and without semi-synchronous replication. Beside them, the primary of a second fleet
 vanishes whose recovery begins two minutes later (profile `small` only): see `late`.
@@ -23,6 +26,7 @@ that fails.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import math
 import os
 import resource
@@ -43,8 +47,9 @@ from primacy.recovery.v1 import policy_pb2, recovery_pb2
 from benchmarks.handover import hand_over_again_and_again
 from benchmarks.late import LateFailover
 from benchmarks.profiles import PROFILES, Profile, median_usage, prepare, read_configuration, read_usage, under_load
-from benchmarks.report import percentile, progress, report, report_value
+from benchmarks.report import percentile, progress, report, report_value, table
 from benchmarks.writable import WritableWatch
+from tests.support.agent import agent_of
 from tests.support.behind_haproxy import behind_haproxy
 from tests.support.engine_writer import writing_with_client
 from tests.support.eventually import eventually
@@ -63,7 +68,18 @@ _SPARE_BYTES: Final = 3 * 10**9  # For the replicas and the nodes.
 _AFTERWARDS_S: Final = 2.0
 _MODES: Final = ("kill", "stop", "leader", "vanish", "switchover", "positions", "haproxy", "client", "telemetry")
 _SWITCHOVERS: Final = ("switchover", "positions")
-_PHASES: Final = ("suspect", "confirm", "decide", "register", "plan", "drain", "promote", "publish", "repoint")
+_PHASES: Final = (
+    "suspect",
+    "confirm",
+    "decide",
+    "register",
+    "rescue",
+    "plan",
+    "drain",
+    "promote",
+    "publish",
+    "repoint",
+)
 _FAIL: Final = {"stop": LabInstance.stop, "vanish": LabInstance.vanish}
 _HEAL: Final = {"stop": LabInstance.resume, "vanish": LabInstance.reappear}
 
@@ -100,6 +116,7 @@ class Setup:
     semi_sync: bool = True
     facts: Mapping[str, object] = field(default_factory=dict)
     telemetry: bool = False
+    agent: bool = False
 
     async def deploy(self, lab: Lab) -> Fleet:
         """Start a fleet."""
@@ -117,12 +134,31 @@ async def main() -> None:
         raise SystemExit(f"MODE={mode} is none of {', '.join(_MODES)}")
     if mode in _SWITCHOVERS and (profile.connections or profile.resident_bytes):
         raise SystemExit(f"PROFILE={profile.name} applies to one primary, and MODE={mode} alternates between two")
-    setups = _setups(profile, mode, runs, (Flavor(flavor),) if flavor else tuple(Flavor))
+    flavors = (Flavor(flavor),) if flavor else tuple(Flavor)
+    if os.environ.get("AGENT") == "1":
+        await _compare_agents(profile, mode, runs, flavors)
+        return
+    setups = _setups(profile, mode, runs, flavors)
     figures: defaultdict[str, Figures] = defaultdict(Figures)
     for number, setup in enumerate(setups, start=1):
         await _measure(setup, figures[str(setup.facts)])
         if figures[str(setup.facts)].outages_ms and all(each.facts != setup.facts for each in setups[number:]):
             _report(figures[str(setup.facts)], setup)
+
+
+async def _compare_agents(large: Profile, mode: str, runs: int, flavors: Sequence[Flavor]) -> None:
+    profiles = list(dict.fromkeys((PROFILES["small"], large)))
+    rows = [["write outage", "", *(profile.name for profile in profiles), "ratio"]]
+    for flavor, agent in itertools.product(flavors, (False, True)):
+        medians_ms = []
+        for profile in profiles:
+            setup, figures = Setup(profile, mode, runs, flavor, facts={"agent": agent}, agent=agent), Figures()
+            await _measure(setup, figures)
+            _report(figures, setup)
+            medians_ms.append(percentile(figures.outages_ms, 0.5))
+        cells = (*(f"{median:.0f} ms" for median in medians_ms), f"{medians_ms[-1] / medians_ms[0]:.2f}")
+        rows.append([flavor.value, "with an agent" if agent else "without an agent", *cells])
+    table(*rows)
 
 
 def _profile(name: str) -> Profile:
@@ -239,6 +275,8 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
     await suite.settled(fleet)
     primary, leader = fleet.primary, await suite.leader()
     async with AsyncExitStack() as stack:
+        if setup.agent:
+            await stack.enter_async_context(agent_of(suite, primary.directory / "agent", primary))
         load = await stack.enter_async_context(under_load(primary, setup.profile))
         watch = stack.enter_context(WritableWatch(tuple(fleet)))
         writer = stack.enter_context(Writer((primary, *fleet.replicas)))
@@ -265,7 +303,7 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
             message=suite.logs,
         )
         assert recovery is not None
-        if mode in _HEAL:
+        if mode in _HEAL and primary.running:
             _HEAL[mode](primary)
             count, seconds = await asyncio.to_thread(write_until_refused, connected, within_s=_OUTAGE_WITHIN_S)
             figures.returned_writes.append(count)

@@ -3,6 +3,8 @@
 Three nodes of five services watch a primary and two replicas with the default settings. The processor time of each node
 is measured after everything has settled; the leader needs most. Memory is the proportional set size (PSS) of the leader
 after the other nodes were killed, so that it does not share its libraries with them.
+
+`AGENT=1` measures the agent of the primary instead; its memory is the resident set size.
 """
 
 from __future__ import annotations
@@ -18,7 +20,9 @@ from typing import Final
 import psutil
 
 from benchmarks.report import progress, report_value
+from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.nodes import Service
+from tests.support.agent import agent_of
 from tests.support.lab import Lab
 from tests.support.suite import Suite, SuiteNode
 
@@ -37,6 +41,10 @@ async def main() -> None:
             fleet = await lab.deploy("p -> r1 r2")
             async with Suite(fleet, Path(directory), default_timers=True, forked=False) as suite:
                 await suite.settled(fleet, within=_START_S)
+                if os.environ.get("AGENT") == "1":
+                    async with agent_of(suite, Path(directory, "agent"), fleet.primary, interpreter=PYTHON) as agent:
+                        await _measure_agent(agent.process, seconds)
+                    return
                 await asyncio.sleep(_SETTLE_S)  # Start-up work is not idle cost.
                 progress(f"measuring for {seconds:.0f} s")
                 before, began = [_cpu_s(node) for node in suite.nodes], time.monotonic()
@@ -50,6 +58,15 @@ async def main() -> None:
                     if node is not leader:
                         node.kill()
                 _report("pss_mb", _pss_mb(leader), leader, "leader")
+
+
+async def _measure_agent(agent: psutil.Process, seconds: float) -> None:
+    await asyncio.sleep(_SETTLE_S)
+    progress(f"measuring for {seconds:.0f} s")
+    agent.cpu_percent()
+    await asyncio.sleep(seconds)
+    report_value(BENCH, MODE, "cpu_percent_of_a_core", agent.cpu_percent(), service="agent")
+    report_value(BENCH, MODE, "rss_mb", agent.memory_info().rss / 1e6, service="agent")
 
 
 def _report(metric: str, by_service: Mapping[Service, float], node: SuiteNode, role: str) -> None:

@@ -39,6 +39,13 @@ def progress(text: str) -> None:
     sys.stderr.flush()
 
 
+def table(*rows: Sequence[str]) -> None:
+    """Show figures to people, in columns."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        progress("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+
+
 def _print(line: dict[str, object]) -> None:
     sys.stdout.write(json.dumps(line) + "\n")
     sys.stdout.flush()

@@ -12,6 +12,10 @@ automatic rebuilds and has no block period, so one cluster goes through all case
 | `write_outage_ms` | longest time without an acknowledged write that was kept |
 | `protected_again_s` | from the end of the fault until all servers replicate and the verdict is "healthy" |
 
+After these cases, or alone with `MODE=agent`, an asynchronous primary is killed while its replicas are 3 s behind: once
+without agents, and `RUNS` times with them. `virtual_ip_ms` is the time from the promotion until the new primary accepts
+a connection at the virtual IP, and `rebuilds` shows whether the old primary could simply rejoin.
+
 `MODE=endurance RUNS=50` injects so many random faults into a strict cluster, which no operator touches. It ends with 1
 if a write is lost, if two servers acknowledge, or if the checksums of the servers differ.
 """
@@ -30,14 +34,16 @@ import time
 from collections.abc import AsyncIterator, Callable
 from typing import Final
 
-from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from benchmarks.report import progress, report, report_value
+from benchmarks.report import percentile, progress, report, report_value, table
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor
 from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy, subnet
 from tests.support.sites.application import LOCAL_PROXY
+from tests.support.sites.network import VIRTUAL_IPS
 from tests.support.sites.node import Api, NodeUnavailable
+from tests.support.sites.virtual_ip import first_connection_time, promotion_time
 
 BENCH: Final = "sites"
 _UNMANAGED: Final = "unmanaged"
@@ -50,23 +56,84 @@ _CASES: Final = {
 }
 _DURATIONS_S: Final = {"cut_30s": 30, "blip_3s": 3, "blip_5s": 5}
 """Other faults last until applications write to another server."""
+_BEHIND_S: Final = 3
 _PATIENCE_S: Final = 180
 
 
 async def main() -> int:
     """Run the benchmark as the environment asks; return the exit code."""
-    is_correct = True
+    is_correct, mode = True, os.environ.get("MODE")
+    rows = [["mysqld dies, replicas are behind", "", "lost writes", "rebuilds", "virtual IP moves"]]
     for flavor in [Flavor(os.environ["FLAVOR"])] if os.environ.get("FLAVOR") else Flavor:
-        progress(f"installing three sites with {flavor.value}")
-        layout = Layout(BENCH, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True)
-        async with deploy(layout) as sites:
-            await sites.require("setting set brake.recoveries 0 --reason benchmark")
-            await _set_policy(sites, "--block-period 1s --stall-timeout 8s --rebuild-automatically")
-            if os.environ.get("MODE") == "endurance":
+        if mode == "endurance":
+            async with _installed(flavor) as sites:
                 is_correct &= await _endure(sites, int(os.environ.get("RUNS", "50")))
-            else:
+            continue
+        if mode != "agent":
+            async with _installed(flavor) as sites:
                 await _run_cases(sites)
+        async with _installed(flavor, virtual_ips=True) as sites:
+            rows += [await _run_agent_case(sites, count) for count in (0, int(os.environ.get("RUNS", "10")))]
+    if len(rows) > 1:
+        table(*rows)
     return int(not is_correct)
+
+
+@contextlib.asynccontextmanager
+async def _installed(flavor: Flavor, *, virtual_ips: bool = False) -> AsyncIterator[Sites]:
+    progress(f"installing three sites with {flavor.value}")
+    layout = Layout(
+        BENCH, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True, virtual_ips=virtual_ips
+    )
+    async with deploy(layout) as sites:
+        await sites.require("setting set brake.recoveries 0 --reason benchmark")
+        await _set_policy(sites, "--block-period 1s --stall-timeout 8s --rebuild-automatically")
+        yield sites
+
+
+async def _run_agent_case(sites: Sites, runs_with_agents: int) -> list[str]:
+    """Return a row of the table; with 0, one run is made without agents."""
+    await sites.run_agents(sites.servers if runs_with_agents else ())
+    runs = [await _kill_ahead(sites, has_agents=bool(runs_with_agents)) for _ in range(runs_with_agents or 1)]
+    figures = {metric: [run[metric] for run in runs] for metric in runs[0]}
+    for metric, values in figures.items():
+        report(BENCH, "agent", metric, values, agent=bool(runs_with_agents), flavor=sites.layout.flavor.value)
+    moves_ms = figures.get("virtual_ip_ms")
+    return [
+        sites.layout.flavor.value,
+        f"with agents, {len(runs)} runs" if runs_with_agents else "without agents",
+        *(f"{sum(figures[metric]):.0f}" for metric in ("lost_acknowledged_writes", "rebuilds")),
+        f"after {percentile(moves_ms, 0.5):.0f} ms (longest: {max(moves_ms):.0f})" if moves_ms else "needs a hook",
+    ]
+
+
+async def _kill_ahead(sites: Sites, *, has_agents: bool) -> dict[str, float]:
+    sites.direct.address = LOCAL_PROXY
+    await _await_protection(sites)
+    primary, start_time = await sites.primary(), time.time()
+    for replica in sites.servers:
+        if replica is not primary:
+            await replica.sql("STOP REPLICA IO_THREAD")
+    await asyncio.sleep(_BEHIND_S)
+    await primary.kill()
+    moved_time = has_agents and await asyncio.to_thread(first_connection_time, sites.direct.host, VIRTUAL_IPS[0], 60)
+    await _await(sites, lambda: sites.ledger.writes[-1].server != primary.endpoint)
+    await primary.start()
+    await _await_protection(sites, accepts_loss=not has_agents)
+    written = {write.row for write in sites.ledger.since(start_time)}
+    recoveries = [one for one in await sites.call(Api.recoveries) if one.start_time.ToNanoseconds() / 1e9 > start_time]
+    metrics: dict[str, float] = {
+        "lost_acknowledged_writes": len(written - await (await sites.primary()).rows()),
+        "rebuilds": sum(recovery.kind == recovery_pb2.RECOVERY_KIND_REBUILD for recovery in recoveries),
+    }
+    if moved_time:
+        (failover,) = (recovery for recovery in recoveries if recovery.kind == recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY)
+        metrics["virtual_ip_ms"] = (moved_time - promotion_time(failover)) * 1000
+        metrics["rescue_ms"] = sum(
+            phase.elapsed.ToNanoseconds() / 1e6 for phase in failover.phases if phase.phase == "rescue"
+        )
+    progress(f"kill {primary}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items()))
+    return metrics
 
 
 async def _run_cases(sites: Sites) -> None:

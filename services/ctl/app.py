@@ -75,6 +75,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "join": "setup:join",
         "invite": "setup:invite",
         "login": "setup:login",
+        "agent": "agent:app",
         "up": "up:up",
         "config": "config:app",
         "routing": "routing:app",

@@ -92,7 +92,7 @@ def parse_grant(role: str) -> Grant:
         grant = Grant.parse(role)
     except ValueError as error:
         raise CtlError(str(error), Exit.USAGE) from None
-    if grant.role in (Role.NODE, Role.REVOKED):
+    if grant.role in (Role.NODE, Role.REVOKED, Role.AGENT):
         raise CtlError(f"{role!r} is not a role: use viewer, operator or admin", Exit.USAGE)
     return grant
 

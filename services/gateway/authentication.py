@@ -108,7 +108,7 @@ class Authentication:
             caller = caller_of(shown, self._roles.roles(), datetime.now(UTC))
         except TokenRefused as error:
             raise Unauthenticated(str(error)) from None
-        if caller.role is Role.REVOKED:
+        if caller.role < Role.VIEWER:
             raise Unauthenticated(f"the access of {caller.name} was revoked")
         return caller
 

@@ -20,7 +20,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
 
 from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
-from services.shared.runtime.certificates import NodeKeys, PublicKey, key_id
+from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import Enrollment, EnrollmentRequest, secret_digest
 from services.shared.runtime.roles import Grant
@@ -81,6 +81,8 @@ class Enrollments:
 
     def _enrollment(self, token: registry_pb2.JoinToken, key: PublicKey) -> Enrollment:
         signer, now = None if self._keys is None else self._keys.signer(), utc_now()
+        if token.role == str(AGENT):
+            return Enrollment(b"" if signer is None else signer.sign_agent(token.user.split(","), key, now))
         if token.user:
             grant = Grant.parse(token.role)
             return Enrollment(b"" if signer is None else signer.sign(token.user, key, now, _USER_LIFETIME, (), grant))

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from primacy.recovery.v1 import (
+    agent_pb2_grpc,
     export_pb2_grpc,
     health_pb2_grpc,
     node_report_pb2_grpc,
@@ -22,6 +23,7 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
+from services.recovery.agent_server import AgentServicer
 from services.recovery.app import RecoveryApp
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.downtimes import LostDowntimes
@@ -291,6 +293,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         holder = LeaseHolder(
             consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=lambda: feeds.able()
         )
+        agents: AgentServicer = AgentServicer(lambda: node, lambda: group.recovery_endpoints, settings.tls_cert_file)
         node = RecoveryNode(
             settings.node,
             node_state,
@@ -301,6 +304,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             stops,
             settings.drain_timeout,
             SideEffectHandlers(inputs.hooks(), stores.names, by_kind, caller.call, lost.end),
+            agents,
         )
         app = RecoveryApp(node)
         durability = app.durability_keeper(partial(consensus.set_durability_state, settings.node))
@@ -321,6 +325,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
 
         def take_note() -> None:
             changed.set()
+            agents.notice()
             stores.notice()
             proxies.notice()
             app.consider()
@@ -338,6 +343,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         presence = Presence(consensus, session_id, feeds.able)
         topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server.grpc)
         recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server.grpc)
+        agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server.grpc)
         exports = ExportServicer(node_state, connection, settings.export_dir)
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
         logins = LoginChecks(node, reach)
@@ -381,6 +387,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             await asyncio.wait(running)  # No statement is sent to a server after the lease is released.
             await holder.release()
             health.end_watches()
+            agents.end_streams()
             await server.stop()
         checks.stop()
         executor.stop()

@@ -12,6 +12,7 @@ import logging
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
@@ -22,6 +23,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.app import RecoveryApp
 from services.recovery.core.health import readiness
+from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready
 from services.recovery.core.health.readiness import DryRun
 from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health
@@ -32,6 +34,7 @@ from services.shared.registry.observers import Observation, Observer, ObserverSt
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 log = logging.getLogger(__name__)
@@ -86,6 +89,7 @@ class HealthMonitor:
         self._shared = _SharedEvidence()
         self._logins: Mapping[str, Condition] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
+        self._agents: Mapping[str, Reports] = {}
         self._assessed: dict[str, object] = {}
         """The evidence of the last assessment of each cluster, oldest first."""
         self._rehearsed: dict[str, _Rehearsed] = {}
@@ -188,6 +192,9 @@ class HealthMonitor:
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         for finding in self._app.blocked_on_any_node:
             blocked[finding.cluster_id].append(finding)
+        self._agents = agents = defaultdict[str, dict[InstanceKey, pb.AgentReport]](dict)
+        for key, report in self._app.node.agents.reports().items():
+            agents[topology.instances[key].cluster_id][key] = copy(report)
         return [dated(condition, self.fleet.conditions, now) for condition in conditions]
 
     def _evidence(self, cluster: Cluster) -> object:
@@ -200,6 +207,7 @@ class HealthMonitor:
             self._shared,
             self._logins.get(cluster_id),
             self._blocked.get(cluster_id),
+            self._agents.get(cluster_id),
         )
 
     def _assess(self, cluster: Cluster, topology: TopologySnapshot) -> pb.ClusterHealth:
@@ -221,6 +229,11 @@ class HealthMonitor:
         else:
             self._waiting.pop(cluster_id, None)
         dry_run = rehearsed.dry_run if rehearsed else None
+        reports = self._agents.get(cluster_id, {})
+        if primary and reports:
+            obstacles += tuple(
+                agent_problems(reports, primary.key, dry_run.plan.chosen if dry_run and dry_run.plan else None)
+            )
         ready = readiness.failover_ready(
             primary, members, policy, obstacles, dry_run, is_published=bool(published and primary)
         )
@@ -231,6 +244,10 @@ class HealthMonitor:
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         if published:
             health.primary = str(published.endpoint)
+        for key, report in reports.items():
+            health.agents[str(key)].CopyFrom(report)
+        if primary:
+            health.agents_summary = agents_summary(reports, primary.key, policy)
         if rehearsed and rehearsed.summary:
             health.rehearsal.CopyFrom(rehearsed.summary)
         return health

@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol
 
+from primacy.recovery.v1.health_pb2 import AgentReport
+
+from services.recovery.core.agents import LogOffer
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
@@ -15,6 +18,7 @@ from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -203,3 +207,24 @@ class Executor(Protocol):
 
     def release(self, keys: Sequence[InstanceKey]) -> None:
         """Close the sessions of instances to release their locks; a running statement is aborted."""
+
+
+class Agents(Protocol):
+    """The agents of database hosts. Actions need the lease, and raise `AgentFailed` or `LeaseLost`."""
+
+    def reports(self) -> Mapping[InstanceKey, AgentReport]:
+        """Return the last report on each server that has an agent."""
+
+    def watches(self, server: InstanceKey) -> bool:
+        """Return whether the agent of a server responds, and knows its process."""
+
+    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> str:
+        """Close the port of a server and confirm that its process has ended; return what was done."""
+
+    async def open_gate(self, server: InstanceKey, guard: LeaseGuard) -> None:
+        """Open its port again, if it is closed."""
+
+    async def serve_log(
+        self, server: InstanceKey, replica: Instance, start: BinlogPosition, timeout: timedelta, guard: LeaseGuard
+    ) -> LogOffer:
+        """Offer a replica the transactions that it lacks in the binary log of an ended server, from a place on."""

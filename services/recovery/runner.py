@@ -23,6 +23,7 @@ from services.recovery.core.commands import (
     GuardResult,
     HookCommand,
     PublishResult,
+    RescueCommand,
     StepResult,
 )
 from services.recovery.core.hooks import HookCall
@@ -36,6 +37,7 @@ from services.recovery.core.procedures.machine import Actions, RecoveryMachine
 from services.recovery.node.current_readings import CurrentReadings
 from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
+from services.recovery.with_agents import complete_fence, rescue
 from services.shared.runtime.clock import SteadyClock, boottime_ns
 from services.shared.runtime.errors import DomainError, StaleFencingToken
 from services.shared.topology.instance import Instance
@@ -188,9 +190,10 @@ class RecoveryRunner:
         actions = self._machine.start(self._newest.snapshot(), self._now())
         self._propose(actions)
         recovery = self._machine.recovery
-        await self._repeat(
+        record = await self._repeat(
             lambda: self._node.consensus.register(recovery, actions.record, block_period, policy_revision), begins=True
         )
+        self._node.state.note_record(record)  # Before its fence: a gate stays closed only while a recovery is open.
         self._machine.registered(self._now())
         log.info("recovery.registered", extra=_facts(recovery))
         return Actions(commands=actions.commands, close=actions.close)
@@ -381,10 +384,13 @@ class RecoveryRunner:
             if self._cancelled:
                 return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")
             return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
+        if isinstance(command, RescueCommand):
+            return await rescue(command, guard, self._node.agents, self._node.executor)
         result = await self._objection(step) or await self._node.executor.execute(command, guard)
-        if isinstance(command, FenceCommand) and command.hooks and result.state is not StepState.DONE:
-            call_hook = self._node.side_effects.call
-            return await fence_by_hooks(command.hooks, result, guard, call_hook)
+        if isinstance(command, FenceCommand):
+            result = await complete_fence(command, result, guard, self._node.agents)
+            if command.hooks and not result.done:
+                return await fence_by_hooks(command.hooks, result, guard, self._node.side_effects.call)
         return result
 
     async def _objection(self, step: Step) -> StepResult | None:

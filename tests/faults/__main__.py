@@ -33,7 +33,7 @@ async def _run(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
     loop.add_signal_handler(signal.SIGTERM, task.cancel)
     loop.set_default_executor(ThreadPoolExecutor(8 * options.jobs))
     deadline = time.monotonic() + options.minutes * 60
-    clusters = series(range(options.seed, options.seed + options.rounds))
+    clusters = series(range(options.seed, options.seed + options.rounds), agents=bool(options.agents))
 
     async def work() -> None:
         for layout, plans in clusters:
@@ -56,6 +56,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=_ENDLESS, help="how many, at most")
     parser.add_argument("--seed", type=int, default=0, help="of the first round; each further one has the next")
     parser.add_argument("--jobs", type=int, default=1, help="clusters side by side")
+    parser.add_argument("--agents", type=int, default=1, help="0: no round has agents")
     parser.add_argument("--replay", default="", help="seed of a round to repeat, or FIRST-LAST")
     options = parser.parse_args()
     if options.replay:

@@ -57,6 +57,9 @@ async def _run_round(sites: Sites, checker: Checker) -> None:
     if plan.policy is not Policy.DEFAULT:
         await _set_policy(sites, plan.policy)
 
+    hosts = random.Random(plan.seed)
+    await sites.run_agents([server for server in sites.servers if hosts.random() < plan.agents.value])
+
     was_healthy = await _run_faults(sites, checker)
 
     await checker.check_settles()
@@ -64,6 +67,7 @@ async def _run_round(sites: Sites, checker: Checker) -> None:
     checker.check_promotions(was_healthy=was_healthy)
     await checker.check_success(())
     await checker.check_loss()
+    checker.check_rescue(was_healthy=was_healthy)
     await checker.check_health()
     await checker.check_verdicts_agree()
     if plan.policy is not Policy.DEFAULT:
@@ -101,6 +105,8 @@ async def _run_faults(sites: Sites, checker: Checker) -> bool:
             await checker.record_announcement()
         if not await nemesis.inject(plan.fault):
             return healthy
+        if plan.in_rescue is not None:
+            await nemesis.inject_in_rescue(plan.in_rescue)
         for fault in plan.overlaps:
             await asyncio.sleep(chance.random() ** 2)
             await nemesis.inject(fault)

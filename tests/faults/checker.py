@@ -271,6 +271,13 @@ class Checker:
         if count > self._announced_limit:
             self.outcome.violate(Violation.UNANNOUNCED_LOSS, f"{count} lost, {self._announced_limit} announced")
 
+    def check_rescue(self, *, was_healthy: bool) -> None:
+        """A primary whose process alone has failed loses no write if its host has an agent."""
+        if was_healthy and self.outcome.plan.requires_rescue and self._promotions:
+            self.outcome.checked.add("rescue")
+            if self.outcome.lost_count:
+                self.outcome.violate(Violation.NOT_RESCUED, f"{self.outcome.lost_count} writes were lost")
+
     async def check_alarms(self) -> None:
         """A cluster that commits and whose tables agree has no critical finding."""
 
@@ -320,6 +327,10 @@ class Checker:
             if not promotion.loss_limit:
                 self.outcome.checked.add("no loss")
             event += f"promoted {promotion.new_primary}, loss at most {promotion.loss_limit}: {recovery.loss.proof}"
+        for step in recovery.steps:
+            if step.kind == recovery_pb2.STEP_KIND_RESCUE or "agent" in step.outcome + step.error:
+                event += f"; [{step.outcome} {step.error}]"
+                self.outcome.checked.add("with an agent")
         self.outcome.timeline.append((end_time, event))
 
     def _limit(self, loss: recovery_pb2.Loss) -> float:

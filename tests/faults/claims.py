@@ -24,6 +24,7 @@ class Violation(enum.StrEnum):
     FALSE_NO_LOSS = enum.auto()
     LOSS_ABOVE_BOUND = enum.auto()
     SILENT_LOSS = enum.auto()
+    NOT_RESCUED = enum.auto()
     FALSE_SUCCESS = enum.auto()
     FALSE_HEALTHY = enum.auto()
     VERDICTS_DIFFER = enum.auto()

@@ -16,6 +16,7 @@ import pymysql
 from tests.faults.checker import Checker
 from tests.faults.claims import Promotion
 from tests.faults.plan import Action, Fault
+from tests.support.agent import Agent
 from tests.support.eventually import eventually
 from tests.support.lab import Account
 from tests.support.sites import CLUSTER, SITES, SQL_ERRORS, Server, Sites, subnet
@@ -27,6 +28,8 @@ _FEW_CONNECTIONS: Final = 10
 _LONG_STATEMENT_S: Final = 14
 _SHUTDOWN_S: Final = 20
 _MANUAL_WORK_S: Final = 6
+_FENCE_S: Final = 10
+_RESCUE_PORT: Final = 13306
 
 
 class Nemesis:
@@ -39,6 +42,22 @@ class Nemesis:
         self._chance = chance
         self._undo = undo
         self._primary = checker.first_primary
+        self._agents: list[Agent] = []
+        self._fences = self._count_fences()
+        undo.push_async_callback(self._restart_killed)
+
+    async def inject_in_rescue(self, fault: Fault) -> None:
+        """Start a fault within 0.1 s after the agent of the first primary has fenced it, if it does."""
+        with contextlib.suppress(AssertionError):
+            await eventually(
+                lambda: self._count_fences() > self._fences, within=_FENCE_S if self._primary.agent.running else 0
+            )
+            await asyncio.sleep(self._chance.uniform(0, 0.1))
+            if fault.action.endswith("_agent"):
+                self._note(f"{fault.action} {self._checker.first_primary}")
+                await getattr(self, fault.action)(self._checker.first_primary)
+            else:
+                await self.inject(fault)
 
     async def inject(self, fault: Fault) -> bool:
         """Start a fault; return False if earlier faults have made that impossible."""
@@ -73,6 +92,36 @@ class Nemesis:
         self._mark_down(server)
         self._undo.push_async_callback(self._restart, server)
         await server.kill()
+
+    async def kill_ahead(self, primary: Server) -> None:
+        """Kill a primary whose last transactions no replica has."""
+        replicas = [
+            server for server in self._sites.servers if server is not primary and server not in self._sites.down
+        ]
+        for replica in replicas:
+            self._undo.push_async_callback(self._receive_again, replica)
+            await replica.sql("STOP REPLICA IO_THREAD", timeout_s=3)
+        await asyncio.sleep(self._chance.uniform(0.2, 1))
+        await self.kill(primary)
+
+    async def kill_and_restart(self, server: Server) -> None:
+        """Start it again at once, as a supervisor does."""
+        self._checker.last_fault_time = time.time()
+        restart = asyncio.create_task(self._restart(server))
+        self._undo.push_async_callback(lambda: restart)
+
+    async def kill_agent(self, server: Server) -> None:
+        if server.agent.running:
+            self._undo.callback(server.agent.start)
+            server.agent.kill()
+
+    async def hang_agent(self, server: Server) -> None:
+        self._undo.callback(server.agent.signal, signal.SIGCONT)
+        server.agent.signal(signal.SIGSTOP)
+
+    async def isolate_agent(self, server: Server) -> None:
+        for port in (SERVICES["recovery"], _RESCUE_PORT):
+            self._undo.enter_context(self._sites.network.blocked(server.host.address, port))
 
     async def shut_down(self, server: Server) -> None:
         self._mark_down(server)
@@ -112,7 +161,9 @@ class Nemesis:
         self._undo.push_async_callback(self._restore_power)
         for node in sites.nodes:
             node.signal(signal.SIGKILL)
+        self._agents = [server.agent for server in sites.servers if server.agent.running]
         for server in sites.servers:
+            server.agent.reboot()
             server.signal(signal.SIGKILL)
         for proxy in sites.proxies:
             proxy.kill()
@@ -236,8 +287,29 @@ class Nemesis:
         self._checker.restarts.append((server.endpoint, time.time()))
         await server.start()
 
+    def _count_fences(self) -> int:
+        return self._checker.first_primary.agent.log.count('"action": "fence"')
+
+    async def _restart_killed(self) -> None:
+        """Start the servers that their agents have killed, as a supervisor would."""
+        for server in self._sites.servers:
+            if not server.running and "was killed" in server.agent.log:
+                await self._restart(server)
+
+    async def _receive_again(self, replica: Server) -> None:
+        """Start the IO thread of a replica that no failover has re-pointed."""
+        with contextlib.suppress(*SQL_ERRORS):
+            for channel in map(replica.distribution.row_of_today, await replica.sql("SHOW REPLICA STATUS")):
+                if channel.get("Source_Host", channel.get("Master_Host")) == (await self._sites.primary()).host.address:
+                    await replica.sql("START REPLICA")
+
     async def _restore_power(self) -> None:
-        hosts: list[Server | Node | Proxy] = [*self._sites.servers, *self._sites.nodes, *self._sites.proxies]
+        hosts: list[Server | Node | Proxy | Agent] = [
+            *self._agents,
+            *self._sites.servers,
+            *self._sites.nodes,
+            *self._sites.proxies,
+        ]
         self._chance.shuffle(hosts)
         for host in hosts:
             if isinstance(host, Server):
@@ -260,7 +332,7 @@ class Nemesis:
 
     async def _set_connection_limit(self, server: Server, limit: str) -> None:
         async def attempt() -> bool:
-            return not await server.sql(f"SET GLOBAL max_connections = {limit}")
+            return not server.running or not await server.sql(f"SET GLOBAL max_connections = {limit}")
 
         await eventually(attempt, within=30, retry_on=SQL_ERRORS)
 

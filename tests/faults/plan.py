@@ -6,7 +6,7 @@ import enum
 import itertools
 import random
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 from tests.support.lab import Flavor
@@ -67,6 +67,12 @@ class Action(enum.StrEnum):
     FREEZE_DISK = enum.auto()
     FILL_DISK = enum.auto()
     POWER_CUT = enum.auto()
+    KILL_AHEAD = enum.auto()
+    KILL_AND_RESTART = enum.auto()
+
+    KILL_AGENT = enum.auto()
+    HANG_AGENT = enum.auto()
+    ISOLATE_AGENT = enum.auto()
 
     KILL_NODE = enum.auto()
     KILL_SERVICE = enum.auto()
@@ -96,6 +102,14 @@ class Action(enum.StrEnum):
         return self.endswith(("_node", "_service", "_quorum"))
 
 
+class Agents(enum.Enum):
+    """The hosts that have an agent; the value is the chance of each."""
+
+    NONE = 0.0
+    SOME = 0.5
+    ALL = 1.0
+
+
 @dataclass(frozen=True, slots=True)
 class Fault:
     """An action on the published primary (the leader, for nodes) or, if `secondary`, on a replica (a follower)."""
@@ -117,6 +131,7 @@ class Plan:
         hold_s: Least duration of the faults.
         lasting: The faults stay until primacy had time to react, so that their end cannot hide a missing failover.
         repair: An operator repairs the cluster afterwards; otherwise only if it accepts no writes.
+        in_rescue: Follows as soon as the agent of the primary has fenced it.
     """
 
     seed: int
@@ -127,15 +142,26 @@ class Plan:
     hold_s: float = 0.0
     lasting: bool = True
     repair: bool = True
+    agents: Agents = Agents.NONE
+    in_rescue: Fault | None = None
 
     def __str__(self) -> str:
         faults = " + ".join(map(str, (*self.background, self.fault, *self.overlaps)))
-        return f"{faults}, policy {self.policy.name.lower()}"
+        rescue = f" + {self.in_rescue} in the rescue" if self.in_rescue else ""
+        return f"{faults}{rescue}, policy {self.policy.name.lower()}, agents {self.agents.name.lower()}"
+
+    @property
+    def requires_rescue(self) -> bool:
+        """Whether no write may be lost, if the cluster was reported as healthy."""
+        is_alone = not (self.background or self.overlaps or self.in_rescue)
+        ends = self.fault in (Fault(Action.KILL), Fault(Action.KILL_AHEAD), Fault(Action.HANG))
+        return self.agents is Agents.ALL and is_alone and ends and self.lasting
 
     @property
     def requires_failover(self) -> bool:
         """Whether a cluster that was reported as healthy must get a new primary."""
-        if self.fault.secondary or self.overlaps or not self.lasting or not self.policy.acts:
+        hits_others = self.in_rescue is not None and not self.in_rescue.action.endswith("_agent")
+        if self.fault.secondary or self.overlaps or hits_others or not self.lasting or not self.policy.acts:
             return False
         # A node in a site that is cut off cannot confirm the failure.
         silent = self.fault.action in (Action.HANG, Action.VANISH, Action.CUT_SITE, Action.FREEZE_DISK)
@@ -198,6 +224,8 @@ _OVERLAPS: Final = (
     Fault(Action.SWITCHOVER, secondary=True),
     Fault(Action.RELOCATE, secondary=True),
 )
+_OF_AGENTS: Final = (Fault(Action.KILL_AGENT), Fault(Action.HANG_AGENT), Fault(Action.ISOLATE_AGENT))
+_IN_RESCUE: Final = (*_OF_AGENTS, *_OF_AGENTS, Fault(Action.KILL_NODE), Fault(Action.KILL, secondary=True))
 _ALWAYS_SHORT: Final = (Action.BLIP, Action.POWER_CUT, Action.READ_LOCK, Action.FILL_CONNECTIONS)
 BEYOND_SEMI_SYNC_TIMEOUT_S: Final = 12.0
 
@@ -223,14 +251,32 @@ def draw(seed: int) -> Plan:
     )
 
 
+def with_agents(plan: Plan) -> Plan:
+    """Return a round with agents on all, some or no hosts, and with faults that concern them."""
+    chance = random.Random(f"agents {plan.seed}")
+    plan = replace(plan, agents=_weighted(chance, {Agents.ALL: 6, Agents.SOME: 3, Agents.NONE: 1}))
+    if plan.agents is Agents.NONE:
+        return plan
+    if plan.fault == Fault(Action.KILL) or (
+        plan.fault.action in (Action.SWITCHOVER, Action.CUT_SITE) and chance.random() < 0.4
+    ):
+        action = _weighted(chance, {Action.KILL: 2, Action.KILL_AHEAD: 6, Action.KILL_AND_RESTART: 2})
+        plan = replace(plan, fault=Fault(action), hold_s=chance.uniform(0.1, 1.5))
+    if plan.fault in (Fault(Action.KILL_AHEAD), Fault(Action.HANG)) and plan.lasting and chance.random() < 0.6:
+        return replace(plan, in_rescue=chance.choice(_IN_RESCUE))
+    if chance.random() < 0.25:  # Not an overlap: an agent must never prevent a failover, nor cause one.
+        return replace(plan, background=(*plan.background, chance.choice(_OF_AGENTS)))
+    return plan
+
+
 def layout_of(seed: int) -> Layout:
     return LAYOUTS[seed // ROUNDS_PER_CLUSTER % len(LAYOUTS)]
 
 
-def series(seeds: range) -> Iterator[tuple[Layout, list[Plan]]]:
+def series(seeds: range, *, agents: bool) -> Iterator[tuple[Layout, list[Plan]]]:
     """Yield the rounds of seeds, grouped by the cluster that they share."""
     for layout, group in itertools.groupby(seeds, layout_of):
-        yield layout, [draw(seed) for seed in group]
+        yield layout, [with_agents(draw(seed)) if agents else draw(seed) for seed in group]
 
 
 def _weighted(chance: random.Random, weights: Mapping[_T, int]) -> _T:

@@ -22,7 +22,11 @@ from services.ctl.configuration import KINDS
 from services.shared.runtime.configuration import internal_names, service_of
 from services.shared.runtime.nodes import Service
 
-_MODULES: Final = (*(f"services.{service.label}.__main__" for service in Service), "services.ctl.app")
+_MODULES: Final = (
+    *(f"services.{service.label}.__main__" for service in Service),
+    "services.agent.__main__",
+    "services.ctl.app",
+)
 _LATE: Final = ("encodings.idna", "sqlalchemy.dialects.sqlite")
 """What services import when they open their stores."""
 _LARGEST_REQUEST: Final = 1 << 18

@@ -26,6 +26,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
 from services.ctl.text import good, line, strong
+from services.shared.runtime.certificates import AGENT
 from services.shared.runtime.roles import Grant, Role, typed
 from services.shared.runtime.values import ALL_SERVICES
 
@@ -68,6 +69,20 @@ def node(
     settings = [line(f"  {ALL_SERVICES}{setting}={file}") for setting, file in zip(variables, files, strict=True)]
     heading = line(good("signed"), f" {issued.cert} for {days} days; settings of the node:")
     show(output, [heading, *settings], _value(issued, _NODE))
+
+
+@app.command()
+def agent(
+    hosts: Annotated[list[str], typer.Argument(metavar="HOST...", help="The database host, as the nodes name it.")],
+    days: DaysOption = 365,
+    directory: DirectoryOption = HERE,
+    output: OutputOption = OutputFormat.TEXT,
+) -> None:
+    """Sign a certificate for the agent of a database host, or renew it."""
+    issued = _issue(directory, f"agent-{hosts[0].replace(':', '-')}", tuple(hosts), days, AGENT)
+    files = {"ca_file": issued.ca, "key_file": issued.key, "cert_file": issued.cert}
+    heading = line(good("signed"), f" {issued.cert} for {days} days; for the table [tls] of agent.toml:")
+    show(output, [heading, *(line(f'  {key} = "{file}"') for key, file in files.items())], _value(issued, AGENT))
 
 
 @app.command()

@@ -34,13 +34,14 @@ from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, requester, show
 from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
-from services.shared.runtime.certificates import NodeKeys, names_in, private_key
+from services.shared.runtime.certificates import AGENT, NodeKeys, names_in, private_key
 from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.roles import Grant, Role, Roles, typed
 from services.shared.runtime.settings import load_settings
 from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write
+from services.shared.topology.key import InstanceKey, host_fault
 
 _STATE: Final = Api(Service.CONSENSUS, state_pb2_grpc.StateServiceStub)
 _TARGET: Final = "primacy.target"
@@ -94,7 +95,7 @@ class NodeOptions(OptionGroup):
         name = self.name or files.config.get("node") or socket.gethostname().partition(".")[0]
         check_name(name)
         address = self.address or files.config.get("address")
-        node = _parse_node(address) if address else NodeAddress(_local_address(neighbour))
+        node = parse_node(address) if address else NodeAddress(_local_address(neighbour))
         return NodeIdentity(str(name), self.site, node, self.hosts)
 
     def progress(self, text: str) -> None:
@@ -117,9 +118,9 @@ def init(
     your own PKI. When it is repeated, it completes what is missing, and prints new tokens.
     """
     seeds = [parse_endpoint(part) for text in seed for part in text.split(",")]
-    with _file_errors():
+    with file_errors():
         files = NodeFiles.of(options.data_dir)
-        node = options.identity(files, _parse_node(seeds[0]).host)
+        node = options.identity(files, parse_node(seeds[0]).host)
         if not files.member_id:
             _found_group(files, node, seeds, account_host)
             options.progress(f"Wrote {files.config_file}, and the certificates and passwords of a new group.")
@@ -184,8 +185,8 @@ def join(
     Gets a certificate, the configuration and the MySQL passwords from the group, starts the node, and waits until it
     has caught up and votes. When it is repeated, it completes what is missing.
     """
-    inviter, invitation = _parse_node(group), _parse_token(token, "join")
-    with _file_errors():
+    inviter, invitation = parse_node(group), parse_token(token, "join")
+    with file_errors():
         files = NodeFiles.of(options.data_dir)
         node = options.identity(files, inviter.host)
         if files.member_id and files.member_id == files.joining_id():
@@ -194,7 +195,9 @@ def join(
             raise _store_in_the_way(files)
         else:
             if files.member_id and _has_target():
-                _systemctl("stop")  # With the new certificate, the services would create a store for the old id.
+                systemctl(
+                    _TARGET, "stop"
+                )  # With the new certificate, the services would create a store for the old id.
             files.create_directories()
             files.prepare_further(node, *enroll(inviter, invitation, private_key(files.keys.signer_key)))
             options.progress(f"Received a certificate, the configuration and the passwords from {inviter.host}.")
@@ -264,45 +267,62 @@ async def invite(
     session: CommandSession,
     user: Annotated[str, typer.Option(metavar="NAME", help="Admit this person or program instead of a node.")] = "",
     role: RoleOption = "viewer",
+    agent: Annotated[
+        str, typer.Option(metavar="HOST,...", help="Admit the agent of a database host, as the nodes name that host.")
+    ] = "",
     expires: Annotated[
         str, typer.Option(metavar="DURATION", help="How long the token is valid; at most 24h.")
     ] = _TOKEN_LIFETIME,
 ) -> None:
-    """Print the command that adds a node, or that gives a user a certificate.
+    """Print the command that adds a node or an agent, or that gives a user a certificate.
 
     Run it as root on any node. Its token works once. Whoever has the token for a node can get the MySQL passwords.
     """
     settings = session.suite.settings
     if settings is None or not settings.tls_enabled or settings.roles_file is None:
         raise CtlError("run this as root on a node that `primacy init` or `primacy join` has set up", Exit.REFUSED)
-    grant = parse_grant(role)
+    if user and agent:
+        raise CtlError("give --user or --agent, not both", Exit.USAGE)
+    grant, hosts = AGENT if agent else parse_grant(role), [_parse_host(host) for host in agent.split(",") if agent]
     if user:
-        _check_user(user, grant, settings, await session.suite.first(GET_STATUS))
-    token, stored = await _invite(session.suite, user, str(grant) if user else "", expires)
+        check_name(user)
+        if any(member.name == user for member in (await session.suite.first(GET_STATUS)).members):
+            raise CtlError(f"{user} is the name of a node: take another one", Exit.REFUSED)
+    for name in [user] if user else hosts:
+        _check_role(name, grant, settings)
+    name = user or ",".join(hosts)
+    token, stored = await _invite(session.suite, name, str(grant) if name else "", expires)
     address = short_address(settings.address)
-    text = f"primacy login {address} --token {token}" if user else _join_command(address, token)
-    heading = f"Run this {f'as {user}' if user else 'on the new node'}, before {time_text(stored.expire_time)}:"
+    text, place = _join_command(address, token), "on the new node"
+    if name:
+        text = f"primacy {'login' if user else 'agent join'} {address} --token {token}"
+        place = f"as {user}" if user else f"as root on {hosts[0]}"
+    heading = f"Run this {place}, before {time_text(stored.expire_time)}:"
     value = {"token": token, "address": address, "expires": stored.expire_time.ToJsonString()}
     session.show(lambda: [line(heading), line(f"  {text}")], value)
 
 
-def _check_user(user: str, grant: Grant, settings: CtlSettings, group: consensus_pb2.GetStatusResponse) -> None:
+def _parse_host(text: str) -> str:
+    if problem := host_fault(host := text.strip()):
+        raise CtlError(f"--agent: {text!r} {problem}", Exit.USAGE)
+    return InstanceKey.of(host, 0).host
+
+
+def _check_role(name: str, grant: Grant, settings: CtlSettings) -> None:
     """Raise `CtlError` unless a certificate with this name would have exactly the given role."""
-    check_name(user)
     assert settings.roles_file is not None
     if NodeKeys.of(settings.tls_files[2]) is None:
-        raise CtlError("this group has certificates of another PKI, which must also sign those of users", Exit.REFUSED)
-    if any(member.name == user for member in group.members):
-        raise CtlError(f"{user} is the name of a node: take another one", Exit.REFUSED)
-    listed = Roles.parse(settings.roles_file.read_text(encoding="utf-8")).role_of([typed(user)])
-    if listed is Role.REVOKED or listed > grant.role:
-        raise CtlError(f"{settings.roles_file} lists {user} as {listed.word}: take another name", Exit.REFUSED)
+        raise CtlError("this group has certificates of another PKI, which must also sign this one", Exit.REFUSED)
+    role = Roles.parse(settings.roles_file.read_text(encoding="utf-8")).role_of([typed(name), typed(grant.uri)])
+    if role is Role.REVOKED or role > grant.role:
+        raise CtlError(f"{settings.roles_file} lists {name} as {role.word}: take another name", Exit.REFUSED)
 
 
 async def _invite(suite: Suite, user: str, role: str, expires: str) -> tuple[str, registry_pb2.JoinToken]:
     """Return a new token, and the group's record of it."""
     assert suite.settings is not None
-    invitation = Invitation("login" if user else "join", authority_pin(suite.settings.tls_files[0].read_bytes()))
+    command_name = "agent" if role == str(AGENT) else "login" if user else "join"
+    invitation = Invitation(command_name, authority_pin(suite.settings.tls_files[0].read_bytes()))
     request = state_pb2.CreateJoinTokenRequest(
         request_id=str(uuid.uuid4()),
         owner=requester(),
@@ -326,9 +346,9 @@ def login(
 
     The key is created here. The certificate is valid for a year; a new token renews it.
     """
-    node, invitation, directory = _parse_node(group), _parse_token(token, "login"), directory.expanduser().absolute()
+    node, invitation, directory = parse_node(group), parse_token(token, "login"), directory.expanduser().absolute()
     files = {"cert_file": directory / "user.pem", "key_file": directory / "user.key", "ca_file": directory / "ca.pem"}
-    with _file_errors():
+    with file_errors():
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         authority, enrollment = enroll(node, invitation, private_key(files["key_file"]))
         name = names_in(x509.load_pem_x509_certificate(enrollment.certificate))[0]
@@ -358,7 +378,7 @@ def login(
 async def _start(suite: Suite, node: NodeIdentity, options: NodeOptions) -> bool:
     """Start the node if that is possible and wanted; if it runs, wait until it votes and serves, and return True."""
     if options.start and _has_target():
-        await asyncio.to_thread(_systemctl, "enable", "--now")
+        await asyncio.to_thread(systemctl, _TARGET, "enable", "--now")
     elif (await suite.every(GET_STATUS, (node.address,)))[0].value is None:
         return False
     deadline, reported = time.monotonic() + _START_S, ""
@@ -412,15 +432,19 @@ def _suite(config_file: Path, *nodes: NodeAddress) -> Suite:
 
 def _has_target() -> bool:
     """Return whether systemd runs here with the units of the package, and they read this command's configuration."""
-    if not Path("/run/systemd/system").is_dir() or config_path_to_write(os.environ) != CONFIG_FILE:
+    return config_path_to_write(os.environ) == CONFIG_FILE and has_unit(_TARGET)
+
+
+def has_unit(unit: str) -> bool:
+    if not Path("/run/systemd/system").is_dir():
         return False
-    return subprocess.run(("systemctl", "cat", _TARGET), check=False, capture_output=True).returncode == 0  # noqa: S603, S607
+    return subprocess.run(("systemctl", "cat", unit), check=False, capture_output=True).returncode == 0  # noqa: S603, S607
 
 
-def _systemctl(*arguments: str) -> None:
-    done = subprocess.run(("systemctl", *arguments, _TARGET), check=False, capture_output=True, text=True)  # noqa: S603, S607
+def systemctl(unit: str, *arguments: str) -> None:
+    done = subprocess.run(("systemctl", *arguments, unit), check=False, capture_output=True, text=True)  # noqa: S603, S607
     if done.returncode:
-        raise CtlError(f"systemctl {' '.join(arguments)} {_TARGET}: {done.stderr.strip()}", Exit.REFUSED)
+        raise CtlError(f"systemctl {' '.join(arguments)} {unit}: {done.stderr.strip()}", Exit.REFUSED)
 
 
 def _require_unchanged(files: NodeFiles, node: NodeIdentity) -> None:
@@ -453,20 +477,22 @@ def _value(files: NodeFiles, node: NodeIdentity, serving: bool) -> dict[str, obj
     return {"node": node.name, "address": node.address_text, "config_file": str(files.config_file), "serving": serving}
 
 
-def _parse_node(text: str) -> NodeAddress:
+def parse_node(text: str) -> NodeAddress:
     try:
         return NodeAddress.parse(text)
     except ValueError as error:
         raise CtlError(str(error), Exit.USAGE) from None
 
 
-def _parse_token(token: str, command_name: str) -> Invitation:
+def parse_token(token: str, command_name: str) -> Invitation:
     try:
         invitation = Invitation.parse(sys.stdin.read() if token == "-" else token)  # noqa: S105  It is no token.
     except ValueError as error:
         raise CtlError(f"--token: {error}", Exit.USAGE) from None
     if invitation.command != command_name:
-        raise CtlError(f"--token: this token is for `primacy {invitation.command}`", Exit.USAGE)
+        raise CtlError(
+            f"--token: this token is for `primacy {invitation.command.replace('agent', 'agent join')}`", Exit.USAGE
+        )
     return invitation
 
 
@@ -484,7 +510,7 @@ def _local_address(neighbour: str) -> str:
 
 
 @contextlib.contextmanager
-def _file_errors() -> Iterator[None]:
+def file_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:

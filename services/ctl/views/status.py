@@ -66,7 +66,7 @@ def health_lines(
             conditions = [condition for condition in conditions if condition.type == cluster.cause]
         primary = f", primary {endpoint_text(cluster.primary)}"
         lines.append(line("cluster ", strong(cluster.name), ": ", _verdict(cluster.verdict), primary))
-        lines += indent([*_conditions_lines(conditions, now), *_rehearsal_lines(cluster)])
+        lines += indent([*_conditions_lines(conditions, now), *_rehearsal_lines(cluster), *_agents_lines(cluster)])
     if is_brief:
         counts = Counter(enum_word(health_pb2.Verdict, cluster.verdict) for cluster in clusters)
         total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
@@ -133,6 +133,25 @@ def _rehearsal_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
         recovery_pb2.Loss.STATE_BOUNDED: warn(f"at most {shortened(loss.gtid_set)}" if loss.gtid_set else "bounded"),
     }.get(loss.state, warn("unknown"))
     return [line(f"a failover {when} promotes {endpoint_text(rehearsal.candidate)}{outage}; possible loss: ", lost)]
+
+
+def _agents_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
+    if not cluster.agents:
+        return []
+    rows = [(endpoint_text(server), *_agent_cells(report)) for server, report in sorted(cluster.agents.items())]
+    return [line(f"agents: {cluster.agents_summary}"), *indent(columns(rows))]
+
+
+def _agent_cells(report: health_pb2.AgentReport) -> tuple[Cell, Cell]:
+    if report.silent:
+        return warn("does not respond"), ""
+    facts = [
+        *(f"has {address}" for address, is_held in sorted(report.virtual_ips.items()) if is_held),
+        *([f"{min(report.free_percent.values())} % of its disk free"] if report.free_percent else []),
+    ]
+    problems = [*["waits for its disk"] * report.stalled, *["port closed"] * report.gate_closed, *report.problems]
+    state = good("running") if report.running else bad("ended") if report.process else warn("no process")
+    return state, line(dim(", ".join(facts)), warn("".join(f"; {problem}" for problem in problems)))
 
 
 @dataclass(frozen=True, slots=True)

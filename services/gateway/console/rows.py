@@ -182,6 +182,8 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         cause=_word(analysis_pb2.Condition.Type, cluster.cause, "TYPE_") if cluster.cause else None,
         conditions=[_condition(condition) for condition in cluster.conditions],
         rehearsal=MessageToDict(cluster.rehearsal) or None,
+        agents={server: MessageToDict(report) for server, report in sorted(cluster.agents.items())} or None,
+        agentsSummary=cluster.agents_summary,
     )
 
 

@@ -76,6 +76,12 @@ class GroupWatch:
         peers = {member.name: self._reports.get(member.name) for member in self._members}
         return group.GroupView(self.report(), self._status, peers, self._blindness(), self._lost_data_centers)
 
+    @property
+    def recovery_endpoints(self) -> list[str]:
+        """The recovery services of all members; empty = not known."""
+        members = self._status.members if self._status is not None else ()
+        return sorted(filter(None, (member.recovery_endpoint for member in members)))
+
     def report(self) -> node_report_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
         remedy = "check its address and account in the settings of recovery"

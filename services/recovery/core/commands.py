@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import timedelta
 
+from services.recovery.core.agents import LogOffer
 from services.recovery.core.hooks import HookCall
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import PromotionPosition, Recovery
 from services.recovery.core.model.step import Step, StepState
+from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -45,10 +47,14 @@ class FenceCommand(Command):
 
     Attributes:
         urgent: A failover waits for it: another server is not promoted yet.
-        hooks: The fencing hooks to call, in order, if the server does not respond.
+        by_agent: Its agent is asked if SQL is not enough.
+        kills: The agent may kill its process for that.
+        hooks: The fencing hooks to call, in order, if it is still not fenced.
     """
 
     urgent: bool = False
+    by_agent: bool = False
+    kills: bool = False
     hooks: tuple[HookCall, ...] = ()
 
 
@@ -79,6 +85,15 @@ class ApplierCommand(Command):
     timeout: timedelta = timedelta(seconds=10)
     lasting: bool = False
     longest: timedelta | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RescueCommand(Command):
+    """RESCUE: let a replica fetch what only the files of the dead primary have; `offer` is the agent's response."""
+
+    primary: Instance
+    timeout: timedelta
+    offer: LogOffer | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,6 +181,23 @@ class FenceResult(StepResult):
     still_written: bool = False
     refused: bool = False
     locked_out: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RescueResult(StepResult):
+    """Result of RESCUE.
+
+    Attributes:
+        offer: The response of the agent; None = there was none. Without transactions, the replica was not changed.
+        logged: These transactions, together with those that the replica had before.
+    """
+
+    offer: LogOffer | None = None
+    logged: GtidSet | None = None
+
+    @classmethod
+    def of(cls, result: StepResult, offer: LogOffer, logged: GtidSet) -> RescueResult:
+        return cls(**{field.name: getattr(result, field.name) for field in fields(result)}, offer=offer, logged=logged)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

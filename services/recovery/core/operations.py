@@ -18,7 +18,8 @@ from services.shared.mysql.change_source import LATER, ChannelConfig, change_cha
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, lock_out
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -539,6 +540,39 @@ class ResetRelayLog(Operation, frozen=True):
 
     def discards_relay_log(self, before: Instance) -> bool:
         return True
+
+
+class StartRescue(Operation, frozen=True):
+    """Creates and starts the temporary channel from the agent of a dead primary. No `Instance` shows that channel.
+
+    Attributes:
+        settings: How its applier works; as for the replica's own channel.
+        port: 0 = the agent has not named it yet.
+    """
+
+    host: str
+    settings: ChannelSettings
+    port: int = 0
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        source = InstanceKey(self.host, self.port)
+        config = ChannelConfig(
+            source, RESCUE_CHANNEL, user=RESCUE_CHANNEL, password="", tls=True, settings=self.settings
+        )
+        change = str(change_source(dialect, config)).replace("_PORT = 0,", "_PORT = <port>,")
+        if dialect.mariadb:  # On by default since 11.4, and the replica does not have the authority of the group.
+            change += ", MASTER_SSL_VERIFY_SERVER_CERT = 0"
+        return change, str(dialect.start_replica(RESCUE_CHANNEL))
+
+    def undo(self, before: Instance) -> Operations:
+        return (EndRescue(),)
+
+
+class EndRescue(Operation, frozen=True):
+    """Removes that channel, if it exists. Its relay log is only a copy of the primary's files."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return str(dialect.stop_replica(RESCUE_CHANNEL)), str(dialect.reset_replica_all(RESCUE_CHANNEL))
 
 
 class SkipEventGroup(Operation, frozen=True):

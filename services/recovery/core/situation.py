@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from services.recovery.core.commands import FenceResult, StepResult
+from services.recovery.core.commands import FenceResult, RescueResult, StepResult
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
 from services.recovery.core.operations import apply_all
@@ -109,7 +109,9 @@ class Situation:
         any_target: A switchover without a named target may choose the best replica.
         start_replication: After a switchover the old primary replicates from the new one.
         automatic: No operator has requested the recovery.
+        has_agent: An agent responds on the host of the failed instance, and knows its process.
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
+        rescue: The last result of a rescue from its agent; None: there was none.
         ended: Servers whose port refused a connection during this recovery.
         maybe_promoted: Servers whose promotion by this recovery has no known result.
         made_writable: Running servers that others have made writable during this recovery.
@@ -133,7 +135,9 @@ class Situation:
     any_target: bool = False
     start_replication: bool = True
     automatic: bool = False
+    has_agent: bool = False
     fence: StepResult | None = None
+    rescue: RescueResult | None = None
     ended: frozenset[InstanceKey] = frozenset()
     maybe_promoted: frozenset[InstanceKey] = frozenset()
     made_writable: frozenset[InstanceKey] = frozenset()
@@ -180,10 +184,18 @@ class Situation:
         )
 
     @property
+    def is_fenced_from_outside(self) -> bool:
+        """Whether its agent or a fencing hook has stopped the primary, instead of SQL."""
+        return self.is_fenced and not isinstance(self.fence, FenceResult)
+
+    @property
     def primary_has_ended(self) -> bool:
         """Whether the process of the primary is known to have ended, or a fencing hook has isolated it."""
-        by_hook = self.is_fenced and not isinstance(self.fence, FenceResult)
-        return by_hook or self.failed in self.ended or self.primary.reading.error_number == errno.ECONNREFUSED
+        return (
+            self.is_fenced_from_outside
+            or self.failed in self.ended
+            or self.primary.reading.error_number == errno.ECONNREFUSED
+        )
 
     @property
     def cluster(self) -> tuple[Instance, ...]:

@@ -47,6 +47,7 @@ from services.recovery.execute.queries import (
 )
 from services.recovery.execute.rejoin import attach
 from services.recovery.execute.replicas import freeze, reconnect
+from services.recovery.execute.rescue import end_rescue, rescue
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import StepFailed, Work, describe, what_differs
@@ -75,6 +76,8 @@ T = TypeVar("T")
 _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.FENCE: switchover.fence_former,
     StepKind.FREEZE: freeze,
+    StepKind.RESCUE: rescue,
+    StepKind.END_RESCUE: end_rescue,
     StepKind.CATCH_UP: switchover.catch_up_and_keep_up,
     StepKind.DRAIN: drain_relay_log,
     StepKind.PROMOTE: promote,
@@ -96,7 +99,7 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.UNDO: change,
     StepKind.RECONNECT: reconnect,
 }
-_ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2}
+_ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2, StepKind.RESCUE: 1}
 _DEFAULT_ATTEMPTS: Final = 3
 _ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 """Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""

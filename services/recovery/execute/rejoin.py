@@ -12,6 +12,7 @@ from services.recovery.core.commands import AttachCommand, StepResult
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.operations import (
     ChangeSource,
+    EndRescue,
     Operations,
     ResetReplica,
 )
@@ -38,6 +39,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     source, state, kept_out = work.command.successor, work.read(), ""
     if state.read_only is not True:
         return work.failed("it is writable")
+    work.send_all((EndRescue(),))  # It may have been lost during a rescue.
     disable_wait(work)
     set_replica_side(work)
     # A clone may have started the channel of its donor, with the former semi-sync setting.

@@ -26,11 +26,14 @@ from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     ChangeSource,
+    EndRescue,
     KillSessions,
     Operation,
     PersistOptions,
+    ResetReplica,
     SetSemiSync,
     StartReplica,
+    StartRescue,
     StopReplica,
     Threads,
     sql_of,
@@ -48,10 +51,11 @@ from services.recovery.execute.queries import (
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.waiting import ProgressDeadline, polls
-from services.shared.mysql.dialect import Statement
+from services.shared.mysql.dialect import MASK, Statement
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, is_abbreviated, parse_gtid_set
 from services.shared.mysql.read_only import ADMIT
+from services.shared.mysql.replication_status import RESCUE_CHANNEL, rescue_channel_from_rows
 from services.shared.mysql.results import Row
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -118,6 +122,9 @@ class Work(Generic[CommandT_co]):
     def read(self) -> Instance:
         return read_server(self.session, self.instance)
 
+    def rescue_channel(self) -> ReplicationChannel | None:
+        return rescue_channel_from_rows(self.session.query(self.session.dialect.show_replication_status)[0])
+
     def sql(self, *operations: Operation) -> tuple[str, ...]:
         return sql_of(operations, self.session.dialect)
 
@@ -136,6 +143,10 @@ class Work(Generic[CommandT_co]):
         match operation:
             case KillSessions():
                 end_application_sessions(self)
+            case EndRescue():
+                if self.rescue_channel() is not None:
+                    self.send(StopReplica(channel=RESCUE_CHANNEL))
+                    self.send(ResetReplica(RESCUE_CHANNEL))
             case StopReplica() | StartReplica():
                 if not self.send_or_leave(operation, self.limits.stopping):
                     raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
@@ -149,10 +160,10 @@ class Work(Generic[CommandT_co]):
                 self._set_semi_sync(operation, bound or self.limits.semi_sync)
             case _:
                 bound = bound or self.limits.statement
-                if operation.enables_writes:
+                if operation.enables_writes or isinstance(operation, StartRescue):
                     self.admit(bound)
                 for sql in self.sql(operation):
-                    self.session.change(Statement(sql, password), self.guard, bound)
+                    self.session.change(Statement(sql, password if MASK in sql else None), self.guard, bound)
 
     def endpoint_of(self, source: InstanceKey) -> InstanceKey:
         """Return the endpoint at which this server is to connect to another one."""

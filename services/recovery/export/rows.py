@@ -10,9 +10,10 @@ from pymysql.protocol import MysqlPacket
 from pymysqlreplication.column import Column as LoggedColumn
 from pymysqlreplication.constants import FIELD_TYPE
 
-from services.recovery.export.events import Event, Kind
+from services.recovery.export.events import Event
 from services.recovery.export.tables import Column, Table
 from services.recovery.export.values import NULL, Value, read_value
+from services.shared.mysql.binlog import Kind
 from services.shared.mysql.dialect import identifier
 
 Image = Mapping[str, Value]

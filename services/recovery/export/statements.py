@@ -9,7 +9,8 @@ from typing import Final
 
 from pymysql.protocol import MysqlPacket
 
-from services.recovery.export.events import Event, Kind
+from services.recovery.export.events import Event
+from services.shared.mysql.binlog import Kind
 from services.shared.mysql.dialect import identifier, literal
 
 _SUPPRESS_USE: Final = 0x8

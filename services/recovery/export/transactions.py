@@ -10,8 +10,9 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.export.errors import Incomplete, as_export_failure
-from services.recovery.export.events import GTIDS, WITHOUT_CHANGES, Event, Kind, gtid_of, parse, uncompressed
+from services.recovery.export.events import WITHOUT_CHANGES, Event, gtid_of, parse, uncompressed
 from services.recovery.export.statements import Query
+from services.shared.mysql.binlog import GTIDS, Kind
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.errors import AccessDenied, PrivilegeMissing

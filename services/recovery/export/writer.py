@@ -20,11 +20,12 @@ from typing import IO, Final
 from services.recovery.export import events
 from services.recovery.export.conflicts import Conflict, Conflicts, unknown
 from services.recovery.export.errors import Incomplete
-from services.recovery.export.events import Event, Kind
+from services.recovery.export.events import Event
 from services.recovery.export.rows import OPERATIONS, TableMap, read_rows
 from services.recovery.export.statements import Query, variable_sql
 from services.recovery.export.tables import Table, read_table
 from services.recovery.export.transactions import only_on
+from services.shared.mysql.binlog import GTIDS, MAGIC, Kind
 from services.shared.mysql.connect import MysqlConnection
 from services.shared.runtime.private_files import create_private
 
@@ -64,7 +65,7 @@ class LogIndex:
 
     def add(self, event: Event, *, errant: bool) -> None:
         """Record the next event of the log."""
-        if event.kind in events.GTIDS:
+        if event.kind in GTIDS:
             self.transactions += errant
         elif event.kind == Kind.XA_PREPARE and errant and event.body[0]:  # XA COMMIT ... ONE PHASE.
             self.open_xa.discard(self._prepared.popitem()[1])
@@ -89,7 +90,7 @@ def copy_events(log: Iterable[tuple[str, Event]], directory: Path, progress: Cal
     """Write the errant events of `read_log` as a file that mysqlbinlog can read."""
     index = LogIndex()
     with create_private(directory / _EVENTS) as copy:
-        copy.write(events.MAGIC)
+        copy.write(MAGIC)
         for gtid, logged in log:
             progress(f"reading the binary log: {index.transactions} errant transactions so far")
             if gtid or logged.kind == Kind.FORMAT_DESCRIPTION:
@@ -119,12 +120,12 @@ def _transactions(copy: IO[bytes]) -> Iterator[tuple[_Transaction, Iterator[Even
 
     def transaction_of(event: Event) -> _Transaction:
         nonlocal current
-        if event.kind in events.GTIDS:
+        if event.kind in GTIDS:
             time = f"{datetime.fromtimestamp(event.timestamp, UTC):%FT%TZ}"
             current = _Transaction(current.number + 1, events.gtid_of(event), time)
         return current
 
-    copy.seek(len(events.MAGIC))
+    copy.seek(len(MAGIC))
     log = (event for event in events.parse(events.split(copy)) if event.kind != Kind.FORMAT_DESCRIPTION)
     return groupby((event for logged in log for event in events.uncompressed(logged)), transaction_of)
 

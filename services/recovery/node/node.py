@@ -13,6 +13,7 @@ from services.recovery.node.audit import Audit
 from services.recovery.node.policy import Policies
 from services.recovery.node.state import NodeState
 from services.recovery.ports import (
+    Agents,
     Consensus,
     Executor,
     RecoveryLease,
@@ -64,6 +65,7 @@ class RecoveryNode:
     audit: Audit
     drain_timeout: timedelta
     side_effects: SideEffectHandlers
+    agents: Agents
     turns: PlanningTurns = field(default_factory=PlanningTurns)
 
     @property
@@ -79,7 +81,9 @@ class RecoveryNode:
 
     def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
         """Return the input of a plan for a server, from what this node knows."""
-        situation = Situation(self.policies.topology(), failed, utc_now(), automatic=automatic)
+        situation = Situation(
+            self.policies.topology(), failed, utc_now(), automatic=automatic, has_agent=self.agents.watches(failed)
+        )
         policy = self.policies.planning(situation.cluster_id, automatic=automatic)
         return replace(situation, policy=policy, former_primaries=self.state.former_primaries(situation.cluster_id))
 

@@ -323,6 +323,7 @@ class Recoveries:
             policy,
             side_effects,
             self._node.state.former_primaries(recovery.cluster_id),
+            has_agent=self._node.agents.watches(recovery.failed),
         )
         return RecoveryRunner(self._node, machine, guard)
 

@@ -53,6 +53,8 @@ LONGEST_TEXT: Final = 1024
 """Maximum number of characters that are kept of an error message."""
 
 _LARGEST: Final = 2**32 - 1
+RESCUE_CHANNEL: Final = "primacy_rescue"
+"""The temporary channel, and its user, with which a replica fetches transactions from an agent."""
 _MOST_CHANNELS: Final = 256
 _UUID_LENGTH: Final = 36
 _CENTURY_S: Final = 100 * 365 * 86400
@@ -74,7 +76,7 @@ def channels_from_rows(rows: Sequence[Row]) -> tuple[ReplicationChannel, ...]:
     """Return the channels from `SHOW REPLICA STATUS`, `SHOW SLAVE STATUS` or `SHOW ALL SLAVES STATUS`, by name.
 
     Channels without a source (reset or never configured) and those of group replication, which have no endpoint, are
-    left out.
+    left out. So is the channel of a rescue: its source is not a server.
 
     Raises:
         ValueError: A value is impossible, or there are more channels than a server can have.
@@ -82,7 +84,13 @@ def channels_from_rows(rows: Sequence[Row]) -> tuple[ReplicationChannel, ...]:
     if len(rows) > _MOST_CHANNELS:
         raise ValueError(f"more than {_MOST_CHANNELS} replication channels")
     channels = (_channel(row) for row in rows if _renamed(row, "Source_Host") and _number(_renamed(row, "Source_Port")))
-    return tuple(sorted(channels, key=lambda channel: channel.name))
+    others = (channel for channel in channels if channel.name != RESCUE_CHANNEL)
+    return tuple(sorted(others, key=lambda channel: channel.name))
+
+
+def rescue_channel_from_rows(rows: Sequence[Row]) -> ReplicationChannel | None:
+    """Return the channel that `channels_from_rows` leaves out; None = the server has none."""
+    return next((channel for channel in map(_channel, rows) if channel.name == RESCUE_CHANNEL), None)
 
 
 def with_heartbeats(

@@ -85,6 +85,7 @@ class Policy:
     stall_timeout: timedelta = _field(timedelta(seconds=30), "How long a frozen or full disk is waited for.")
     block_period: timedelta = _field(timedelta(hours=1), "Time after a promotion without another automatic one.")
     replica_wait: timedelta = _field(timedelta(seconds=60), "Wait for unreachable replicas that are ahead.")
+    rescue_timeout: timedelta = _field(timedelta(seconds=10), "Time to fetch a dead primary's log from its agent.")
     prevent_cross_data_center: bool = _field(False, "Never promote a replica in another data centre.")
     prevent_cross_region: bool = _field(False, "Never promote a replica in another region.")
     fail_promotion_on_lag: timedelta | None = _field(None, "Never promote a replica with this lag or more.")
@@ -127,6 +128,7 @@ _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "wi
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
 _SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
 """Anything shorter would let a single slow probe decide."""
+_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout")
 _MAX_OBSERVERS: Final = 7
 _LONGEST_DOWNTIME: Final = timedelta(days=366)
 
@@ -183,7 +185,7 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
     for name, value in values_of(stored).items():
         if name in _SHORTEST_TIMEOUTS and not _SHORTEST_TIMEOUTS[name] <= value <= _LONGEST_DOWNTIME:
             yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_LONGEST_DOWNTIME)}"
-        elif isinstance(value, timedelta) and value <= timedelta() and (value or name != "replica_wait"):
+        elif isinstance(value, timedelta) and value <= timedelta() and (value or name not in _MAY_BE_ZERO):
             yield name, "must be longer than 0"
     if stored.lost_downtime.ToTimedelta() > _LONGEST_DOWNTIME:
         yield "lost_downtime", f"must be at most {_LONGEST_DOWNTIME.days} days"

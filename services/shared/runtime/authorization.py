@@ -189,7 +189,7 @@ class AuthorizationInterceptor(HandlerInterceptor):
         caller = self._authenticated(credentials)
         required = REQUIRED.get(method)
         limited = required is Role.OPERATOR and caller.role is Role.VIEWER and caller.clusters
-        if required is None or (caller.role < required and not limited):
+        if required is None or not (caller.role.includes(required) or limited):
             set_caller(caller)  # Refused calls are recorded, too.
             log.warning("call.refused", extra={"caller": caller.name, "method": method, "role": caller.role.word})
             raise RoleMissing(caller.name, method, caller.role.word, "" if required is None else required.word)

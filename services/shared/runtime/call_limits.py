@@ -29,7 +29,7 @@ from services.shared.runtime.roles import REQUIRED, Role
 
 log = logging.getLogger(__name__)
 
-LONGEST_REQUEST: Final = {Role.VIEWER: 32 << 10, Role.OPERATOR: 512 << 10, Role.ADMIN: 512 << 10}
+LONGEST_REQUEST: Final = {Role.AGENT: 32 << 10, Role.VIEWER: 32 << 10, Role.OPERATOR: 512 << 10, Role.ADMIN: 512 << 10}
 """Maximum size in bytes; for nodes that of the server. The longest request of an operator lists 10,000 servers."""
 MOST_RUNNING: Final = 4
 """Maximum number of calls of one viewer that run at the same time; further calls wait."""
@@ -200,7 +200,7 @@ class CallLimits(HandlerInterceptor):
         Raises:
             TooManyCalls: The viewer has too many.
         """
-        if caller.role is not Role.VIEWER:
+        if caller.role > Role.VIEWER:
             return
         self._count(caller, weight)
         if not streaming:

@@ -33,6 +33,8 @@ from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.roles import Grant, Role
 
 NODE_LIFETIME: Final = timedelta(days=90)
+AGENT_LIFETIME: Final = timedelta(days=365)
+"""Longer, because only a node can renew it, and a spare host may be switched off for months."""
 _AUTHORITY_LIFETIME: Final = timedelta(days=30 * 365)
 """Clients keep a copy of the root, so nothing can replace it automatically."""
 _CLOCK_SKEW: Final = timedelta(hours=1)
@@ -118,11 +120,13 @@ class Signer:
         Args:
             name: The common name.
             hosts: Host names and addresses of a server. Without any, the certificate is valid only for a client: that
-                of a person must not impersonate a host.
+                of a person must not impersonate a host. Nor must that of an agent, whose host may also have a node.
             grant: The role that the certificate carries; None = only the roles file can assign one.
         """
         names = [_host_name(host) for host in dict.fromkeys(hosts)]
-        usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])]
+        usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if names and grant != AGENT:
+            usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         if grant is not None:
             names.append(x509.UniformResourceIdentifier(grant.uri))
         builder = _builder(_name(name), self.chain[0].subject, key, now, now + lifetime, signs=False)
@@ -130,6 +134,20 @@ class Signer:
         if names:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         return self._sign(builder)
+
+    def sign_agent(self, hosts: Sequence[str], key: PublicKey, now: datetime) -> bytes:
+        """Return the certificate of an agent for the servers at some names and addresses."""
+        return self.sign(hosts[0][:_LONGEST_NAME], key, now, AGENT_LIFETIME, hosts, AGENT)
+
+    def renew_agent(self, present: x509.Certificate, now: datetime) -> bytes:
+        """Return a certificate for the same key and hosts."""
+        key, alternatives = (
+            present.public_key(),
+            present.extensions.get_extension_for_class(x509.SubjectAlternativeName),
+        )
+        if not isinstance(key, PublicKey):
+            raise ValueError("the agent has no elliptic curve key")
+        return self.sign_agent([str(name.value) for name in alternatives.value if name.value != AGENT.uri], key, now)
 
     def _sign(self, builder: x509.CertificateBuilder) -> bytes:
         identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
@@ -198,6 +216,15 @@ class NodeKeys:
 
 
 _NODE: Final = Grant(Role.NODE)
+AGENT: Final = Grant(Role.AGENT)
+_LONGEST_NAME: Final = 64
+"""Of a common name, by RFC 5280."""
+
+
+def is_due_agent_certificate(certificate: x509.Certificate, now: datetime) -> bool:
+    """Return whether a certificate is that of an agent, and in the second half of its life."""
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return now > start + (end - start) / 2 and AGENT.uri in names_in(certificate)
 
 
 def _host_name(name: str) -> x509.GeneralName:

@@ -12,6 +12,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 from services.shared.runtime.roles import REQUIRED, Role
 
+_OF_PROCESSES: Final = (Role.NODE, Role.AGENT)
 _CHILDREN: Final = {
     "FileDescriptorProto": ("message_type", "enum_type", "service", "extension"),
     "DescriptorProto": ("field", "nested_type", "enum_type", "oneof_decl"),
@@ -28,14 +29,14 @@ def contract_files() -> tuple[FileDescriptorProto, ...]:
 
 @cache
 def public_method_descriptors() -> Mapping[str, MethodDescriptorProto]:
-    """Return the methods that are not reserved for nodes, by path: `/primacy.discovery.v1.DiscoveryService/Forget`."""
+    """Return the methods that are not reserved for nodes and agents, by path: `/primacy.….DiscoveryService/Forget`."""
     methods = {
         f"/{file.package}.{service.name}/{method.name}": copy(method)  # The original would keep all files in memory.
         for file in contract_files()
         for service in file.service
         for method in service.method
     }
-    return {path: method for path, method in methods.items() if REQUIRED.get(path, Role.NODE) is not Role.NODE}
+    return {path: method for path, method in methods.items() if REQUIRED.get(path, Role.NODE) not in _OF_PROCESSES}
 
 
 def process_of(name: str) -> str:

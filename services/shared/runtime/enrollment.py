@@ -17,7 +17,7 @@ PATH: Final = "/join"
 """GET returns the certificates of the authority as PEM, POST redeems a token."""
 
 _SECRET_BYTES: Final = 16
-_TOKEN: Final = re.compile(r"primacy_(join|login)_([\w-]{64})", re.ASCII)
+_TOKEN: Final = re.compile(r"primacy_(join|login|agent)_([\w-]{64})", re.ASCII)
 
 
 def authority_pin(certificates: bytes) -> bytes:
@@ -36,7 +36,8 @@ class Invitation:
     """The content of a token.
 
     Attributes:
-        command: `join` for a node, `login` for a user. Only a hint for the client: the group's record decides.
+        command: `join` for a node, `login` for a user, `agent` for an agent. Only a hint for the client: the
+            group's record decides.
         pin: Authenticates the group to the client; see `authority_pin`.
         secret: Authenticates the client to the group.
     """

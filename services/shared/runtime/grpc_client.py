@@ -18,15 +18,12 @@ from contextlib import aclosing
 from datetime import timedelta
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+from typing import Any, Final, NoReturn, Protocol, Self, TypeVar
 
 import grpc
 
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.status import transport_message
-
-if TYPE_CHECKING:  # A short command without settings ends before this module would be imported.
-    from services.shared.runtime.settings import ServiceSettings
 
 PING_MS: Final = 10_000
 """Idle time after which each side sends a ping, even without an open call."""
@@ -63,6 +60,17 @@ _LONGEST_PAUSE_S: Final = 1.0
 """Pauses before a broken stream is reopened."""
 
 T = TypeVar("T")
+
+
+class TlsSettings(Protocol):
+    """The part of the settings of a service or an agent that channels need."""
+
+    @property
+    def tls_enabled(self) -> bool: ...
+
+    @property
+    def tls_files(self) -> tuple[Path, Path, Path]:
+        """The files of the authorities, of the key and of the certificate."""
 
 
 class _Channels(grpc.aio.Channel):
@@ -171,7 +179,7 @@ _OPTIONS: Final = (
 
 
 def open_channel(
-    endpoint: str, settings: ServiceSettings | None = None, options: ChannelOptions = _OPTIONS, *, token: str = ""
+    endpoint: str, settings: TlsSettings | None = None, options: ChannelOptions = _OPTIONS, *, token: str = ""
 ) -> grpc.aio.Channel:
     """Open a channel to a service; it connects when needed, and reconnects automatically within a second.
 
@@ -193,12 +201,12 @@ def open_channel(
     return RenewingChannel(files, open_one)
 
 
-def open_wide_channel(endpoint: str, settings: ServiceSettings) -> grpc.aio.Channel:
+def open_wide_channel(endpoint: str, settings: TlsSettings) -> grpc.aio.Channel:
     """Open a channel for hundreds of concurrent calls; see `open_channel`."""
     return WideChannel(lambda: open_channel(endpoint, settings, (*_OPTIONS, ("grpc.use_local_subchannel_pool", 1))))
 
 
-def open_blocking_channel(endpoint: str, settings: ServiceSettings) -> grpc.Channel:
+def open_blocking_channel(endpoint: str, settings: TlsSettings) -> grpc.Channel:
     """Open a channel whose calls block, for a thread without an event loop; may raise `OSError` for a TLS file."""
     if not settings.tls_enabled:
         return grpc.insecure_channel(endpoint, options=_OPTIONS)

@@ -26,8 +26,10 @@ REFUSALS: Final = frozenset({ROLE_MISSING, TOKEN_REFUSED, CLUSTER_NOT_ALLOWED})
 
 
 class Role(enum.IntEnum):
-    """A role; each one includes the permissions of the roles before it."""
+    """A role; from `VIEWER` on, each one includes the permissions of the one before it."""
 
+    AGENT = -1
+    """The agent of a database host. It reports on the servers at the names in its certificate, and reads nothing."""
     REVOKED = 0
     """May call nothing, even if the name also has another role."""
     VIEWER = 1
@@ -43,6 +45,10 @@ class Role(enum.IntEnum):
     def word(self) -> str:
         """Its name in the roles file and in messages."""
         return self.name.lower()
+
+    def includes(self, required: Role) -> bool:
+        """Return whether it may call the methods of a role."""
+        return self in (Role.AGENT, Role.NODE) if required is Role.AGENT else self >= required
 
 
 _V, _O, _A, _N = Role.VIEWER, Role.OPERATOR, Role.ADMIN, Role.NODE
@@ -90,6 +96,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
 _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.analysis.v1.VerdictService": {_V: "WatchVerdicts"},
     "primacy.recovery.v1.NodeReportService": {_V: "GetNodeReport"},
+    "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {
         _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken RedeemJoinToken"

@@ -23,7 +23,7 @@ from tests.support.lab.distribution import FURTHER_VERSIONS, find_distribution
 from tests.support.lab.errors import LabError, MissingPrerequisite
 from tests.support.lab.haproxy import SOURCE as HAPROXY
 from tests.support.lab.lab import Lab
-from tests.support.lab.stores import KINDS, PROMETHEUS, find_program
+from tests.support.lab.stores import BIND, KINDS, PROMETHEUS, find_program
 from tests.support.lab.template import find_template
 from tests.support.lab.topology import InvalidTopology
 
@@ -71,7 +71,7 @@ def _install_server(flavor: Flavor, version: str = "") -> None:
 
 
 def _install_stores() -> None:
-    sources = (*(kind.source for kind in KINDS), PROMETHEUS, HAPROXY)
+    sources = (*(kind.source for kind in KINDS), PROMETHEUS, HAPROXY, BIND)
     _side_by_side(partial(find_browser, _say), *(partial(find_program, source, _say) for source in sources))
 
 

@@ -114,6 +114,7 @@ KINDS: Final = (
 )
 
 
+BIND: Final = PackageSource("BIND 9", "bookworm", ("bind9", "bind9-dnsutils"), "9.")
 PROMETHEUS: Final = PackageSource("Prometheus 2", "trixie", ("prometheus",), "2.")
 """Has `promtool`, which tests alert rules."""
 

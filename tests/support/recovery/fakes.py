@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from services.recovery.agent_server import AgentServicer
 from services.recovery.core.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import PublishedPrimary
@@ -267,7 +268,7 @@ def recovery_node(
     side_effects: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
 ) -> RecoveryNode:
     """Return a node whose neighbours are fakes, except those that are given."""
-    return RecoveryNode(
+    node: RecoveryNode = RecoveryNode(
         "node1",
         state,
         Policies(state, replace(planning, mode=mode)),
@@ -277,4 +278,6 @@ def recovery_node(
         audit,
         drain_timeout,
         side_effects,
+        AgentServicer(lambda: node, list, None),
     )
+    return node

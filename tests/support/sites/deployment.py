@@ -11,11 +11,15 @@ import signal
 import socket
 import ssl
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from services.ctl.certificates import Authority
+from services.shared.runtime.certificates import AGENT
+from tests.support.agent import Agent, require_capabilities
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Account, Flavor, parse_topology
@@ -28,10 +32,10 @@ from tests.support.lab.topology import InstanceSpec
 from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.sites.application import LOCAL_PROXY, Application, Ledger, Proxy
 from tests.support.sites.disk import Disk
-from tests.support.sites.network import SITES, Host, Network, address
+from tests.support.sites.network import SITES, VIRTUAL_IPS, Host, Network, address
 from tests.support.sites.node import CLUSTER, SERVICE_USER, Api, Node, NodeUnavailable, node_address, node_environment
 from tests.support.sites.programs import run
-from tests.support.sites.server import SQL_ERRORS, Layout, Server
+from tests.support.sites.server import PORT, SQL_ERRORS, Layout, Server
 
 _SERVER_IDS: Final = range(11, 20)
 """Also the last part of their addresses."""
@@ -108,6 +112,8 @@ class Sites:
             host = self.network.add_host(address(site, 2))
             self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
             self._cleanup.callback(self.proxies[-1].kill)
+            if self.layout.virtual_ips:
+                self.network.add_to_lan(host)
         await self._start_proxies()
         for proxy in self.proxies:
             self._start_application(proxy.host, LOCAL_PROXY)
@@ -170,9 +176,12 @@ class Sites:
         disk = self._cleanup.enter_context(contextlib.closing(Disk(self.directory / host.address / "disk")))
         run("cp", "--archive", self._template.data, disk.path / "data")
         root, certificates = self.credentials.root, self._etc / "mysql"
-        server = Server(spec, self.layout, self._distribution, server_id, host, disk, root, certificates)
+        server = Server(
+            spec, self.layout, self._distribution, server_id, host, disk, root, certificates, self._agent_on(host)
+        )
         self.servers.append(server)
         self._cleanup.push_async_callback(server.kill)
+        self._cleanup.callback(server.agent.kill)
         await server.start()
         if self.layout.privileged_clients:
             grant = f"GRANT ALL ON *.* TO {self.credentials.app.user}"
@@ -183,6 +192,44 @@ class Sites:
             )
         await server.set_read_only()
         return server
+
+    def _agent_on(self, host: Host) -> Agent:
+        name = f"{self._etc}/agent-{host.address}"
+        settings = {
+            "nodes": [node_address(site) for site in SITES],
+            "tls": {"ca_file": f"{self._etc}/ca.pem", "key_file": f"{name}.key", "cert_file": f"{name}.pem"},
+            "servers": [{"port": PORT, "virtual_ips": VIRTUAL_IPS if self.layout.virtual_ips else ()}],
+        }
+        if self.layout.virtual_ips:
+            self.network.add_to_lan(host)
+        return Agent(self.directory / host.address / "agent", settings, namespace=host.namespace)
+
+    async def run_agents(self, servers: Collection[Server]) -> None:
+        """Run the agents of exactly these servers, and wait until all nodes have their reports."""
+        for server in self.servers:
+            if server not in servers:
+                server.agent.kill()
+            elif not server.agent.running:
+                require_capabilities()
+                if not (self._etc / f"agent-{server.host.address}.pem").exists():
+                    hosts, valid_for = [server.host.address], timedelta(days=1)
+                    Authority(self._etc).issue(f"agent-{server.host.address}", hosts, valid_for, AGENT)
+                server.agent.start()
+
+        async def are_known() -> bool:
+            for node in self.nodes:
+                reports = await node.api.agents()
+                if not all(key in reports and not reports[key].silent for key in map(str, servers)):
+                    return False
+            return True
+
+        if servers:
+            await eventually(
+                are_known,
+                within=30,
+                retry_on=NodeUnavailable,
+                message=lambda: "".join(server.agent.log for server in servers),
+            )
 
     async def clone(self, server: Server, donor: Server) -> None:
         """Restore a server from a dump of a donor, and make it the donor's replica."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import itertools
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,8 @@ from typing import Final
 from tests.support.sites.programs import program, run
 
 SITES: Final = ("dc1", "dc2", "dc3")
+VIRTUAL_IPS: Final = ("192.168.0.100", "fd00::100")
+"""Free addresses in the segment of `add_to_lan`."""
 
 _ROUTER: Final = "10.0.0.1"
 _CLONE_NEWNET: Final = 0x40000000
@@ -66,7 +69,7 @@ class Network:
     def __init__(self) -> None:
         self._router = Host(_ROUTER)
         self._hosts: list[Host] = []
-        self._router.configure("link set lo up", f"address add {_ROUTER}/32 dev lo")
+        self._router.configure("link set lo up", f"address add {_ROUTER}/32 dev lo", "link add lan up type bridge")
         with self._router.entered():
             Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
 
@@ -86,6 +89,27 @@ class Network:
             f"route add default via {_ROUTER} dev eth0 onlink",
         )
         return host
+
+    def add_to_lan(self, host: Host) -> None:
+        """Give a host a second interface, in one Ethernet segment for all sites; `cut_off` does not affect it."""
+        number = self._hosts.index(host) + 1
+        self._router.configure(
+            f"link add lan{number} type veth peer name eth1 netns {host.namespace}",
+            f"link set lan{number} master lan up",
+        )
+        addresses = (f"address add 192.168.0.{number}/24 dev eth1", f"address add fd00::{number}/64 dev eth1 nodad")
+        host.configure(*addresses, "link set eth1 up")
+
+    @contextlib.contextmanager
+    def blocked(self, address: str, port: int) -> Iterator[None]:
+        """Silently drop the TCP packets of a host that have this port at either end."""
+        selectors = itertools.product(("from", "to"), ("sport", "dport"))
+        rules = [f"priority 50 {side} {address} ipproto tcp {end} {port} blackhole" for side, end in selectors]
+        self._router.configure(*(f"rule add {rule}" for rule in rules))
+        try:
+            yield
+        finally:
+            self._router.configure(*(f"rule delete {rule}" for rule in rules))
 
     @contextlib.contextmanager
     def cut_off(self, prefix: str) -> Iterator[None]:

@@ -118,6 +118,11 @@ class Api:
     async def health(self) -> health_pb2.FleetHealth:
         return (await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())).fleet
 
+    async def agents(self) -> dict[str, health_pb2.AgentReport]:
+        """Return the reports of agents, by server."""
+        response = await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())
+        return {server: report for cluster in response.clusters for server, report in cluster.agents.items()}
+
     async def displayed_verdicts(self) -> dict[str, str]:
         """Return the verdict of `/api/status`, of the metrics, and of the console's feed, in lower case."""
         return await asyncio.to_thread(self._displayed_verdicts)

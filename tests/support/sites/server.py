@@ -15,6 +15,7 @@ from typing import Any, Final
 import pymysql
 from pymysql.cursors import DictCursor
 
+from tests.support.agent import Agent
 from tests.support.eventually import eventually
 from tests.support.lab import Account, Flavor, ServerFailed
 from tests.support.lab.distribution import Distribution
@@ -59,6 +60,7 @@ class Layout:
         privileged_clients: The account of the applications has `ALL ON *.*`.
         co_primary: Replica from which the primary replicates as well; empty = none.
         fleet_policy: Options of `primacy policy set fleet`; empty = none.
+        virtual_ips: The agents manage `VIRTUAL_IPS`.
     """
 
     name: str
@@ -71,6 +73,7 @@ class Layout:
     privileged_clients: bool = False
     co_primary: str = ""
     fleet_policy: str = ""
+    virtual_ips: bool = False
 
 
 def connect(client: Host, address: str, account: Account, timeout_s: float) -> pymysql.Connection[DictCursor]:
@@ -92,7 +95,10 @@ def connect(client: Host, address: str, account: Account, timeout_s: float) -> p
 
 @dataclass(eq=False, repr=False)
 class Server:
-    """A server. Its methods connect from its own host, so they work while it is cut off."""
+    """A server, whose agent does not run until it is started.
+
+    Its methods connect from its own host, so they work while it is cut off.
+    """
 
     spec: InstanceSpec
     layout: Layout
@@ -102,6 +108,7 @@ class Server:
     disk: Disk
     root: Account
     certificates: Path
+    agent: Agent
     _process: ServerProcess | None = None
     _supervisor: asyncio.Task[None] | None = None
 
@@ -119,6 +126,10 @@ class Server:
     @property
     def mariadb(self) -> bool:
         return self.layout.flavor is Flavor.MARIADB
+
+    @property
+    def running(self) -> bool:
+        return self._process is not None and self._process.running
 
     async def start(self, *further_options: str) -> None:
         """Start it and wait until it responds; raise `ServerFailed` if it ends instead."""
@@ -254,7 +265,7 @@ class Server:
         replica_file = layout.option_file is OptionFile.PER_ROLE and self.spec.source is not None
         semi_sync = layout.semi_sync is not SemiSync.OFF
         options = [
-            f"--bind-address={self.host.address}",
+            f"--bind-address={'*' if layout.virtual_ips else self.host.address}",
             f"--report-host={self.host.address}",
             f"--ssl-ca={self.certificates}/ca.pem",
             f"--ssl-cert={self.certificates}/mysql.pem",

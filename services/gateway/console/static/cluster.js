@@ -47,7 +47,7 @@ export function clusterView(name, selected) {
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, tree(id, servers, cluster, selected), h('div', { class: 'beside' }, rehearsal(cluster), metConditions(cluster.health), findings(id, servers), past(recoveries))),
+      h('div', { class: 'main' }, tree(id, servers, cluster, selected), h('div', { class: 'beside' }, rehearsal(cluster), agents(cluster.health), metConditions(cluster.health), findings(id, servers), past(recoveries))),
       selected && servers.has(selected) && panel(id, cluster, selected, servers),
     ),
   ];
@@ -240,6 +240,29 @@ function rehearsal({ health, primary, running, loss: outlook }) {
     candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(candidate)), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
     lossNotice(loss),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
+  );
+}
+
+/** Return the servers whose hosts have an agent, and what that changes for a failover. */
+function agents(health) {
+  if (!health?.agents) return null;
+  const facts = ({ silent, running, gateClosed, stalled, freePercent, virtualIps, problems }) =>
+    silent
+      ? ['its agent does not respond']
+      : [
+          running ? 'running' : 'not running',
+          ...Object.keys(virtualIps ?? {}).filter((address) => virtualIps[address]).map((address) => `has ${address}`),
+          freePercent && `${Math.min(...Object.values(freePercent))} % of its disk free`,
+          stalled && 'waits for its disk',
+          gateClosed && 'port closed',
+          ...(problems ?? []),
+        ];
+  return h(
+    'section',
+    { class: 'agents' },
+    h('h2', null, 'Agents'),
+    h('p', null, `${health.agentsSummary ?? ''}.`.replace(/^if/, 'If')),
+    Object.entries(health.agents).map(([name, report]) => h('p', null, h('b', null, shorten(name)), `: ${facts(report).filter(Boolean).join(', ')}`)),
   );
 }
 

@@ -33,6 +33,8 @@ class StepKind(enum.Enum):
     DEMOTE = "demote"
     BLOCK = "block"
     FREEZE = "freeze"
+    RESCUE = "rescue"
+    END_RESCUE = "end_rescue"
     CHOOSE = "choose"
     SEMI_SYNC = "semi_sync"
     CONFIGURE = "configure"

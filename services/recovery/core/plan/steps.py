@@ -12,10 +12,12 @@ from itertools import chain
 from typing import Final
 
 from services.recovery.core import sequences
+from services.recovery.core.agents import host_of
 from services.recovery.core.model.recovery import SemiSyncSource
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
     ChangeSource,
+    EndRescue,
     KillSessions,
     Operations,
     ResetReplica,
@@ -23,6 +25,7 @@ from services.recovery.core.operations import (
     SetReadOnly,
     SetSemiSync,
     StartReplica,
+    StartRescue,
     Threads,
     dialect_of,
     undo_of,
@@ -31,7 +34,7 @@ from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import applied_all, by_position, channel_from, kept
 from services.recovery.core.situation import read_from
 from services.shared.mysql.change_source import LATER
-from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -153,6 +156,32 @@ def drain_step(first: Instance) -> Step:
     if step.undo or all(channel.gtid_positioning for channel in first.channels):
         return step
     return replace(step, undo=(StartReplica(Threads.SQL),))  # The applier may be stopped to get its exact position.
+
+
+def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
+    """Return the step in which a replica that has applied its relay log fetches the rest from the primary's agent.
+
+    Its own channel is stopped completely. If MariaDB only restarted the IO thread later, it would continue from the old
+    position, and apply the same transactions again.
+    """
+    source = read_from(replica, failed)
+    channel = channel_from(replica, source) or ReplicationChannel(source)
+    own = channel.settings or ChannelSettings()
+    settings = ChannelSettings(
+        retry_count=1,
+        bind=own.bind,
+        network_namespace=own.network_namespace,
+        privilege_checks_user=own.privilege_checks_user,
+        require_row_format=own.require_row_format,
+        require_primary_key_check=own.require_primary_key_check,
+    )
+    stop, _ = sequences.stop_and_start(replica, channel)
+    operations = (EndRescue(), stop, StartRescue(host_of(replica, failed), settings))
+    return step_on(replica, StepKind.RESCUE, operations, reversible=True)
+
+
+def end_rescue_step(replica: Instance) -> Step:
+    return step_on(replica, StepKind.END_RESCUE, (EndRescue(),))
 
 
 def await_step(target: Instance, primary: InstanceKey) -> Step:

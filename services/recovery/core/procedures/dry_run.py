@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import reduce
 from uuid import UUID
 
+from services.recovery.core.agents import LogOffer
 from services.recovery.core.commands import (
     ApplierCommand,
     ApplierResult,
@@ -20,6 +21,7 @@ from services.recovery.core.commands import (
     FenceResult,
     PreflightResult,
     PromoteResult,
+    RescueResult,
     StepResult,
 )
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
@@ -56,7 +58,12 @@ def plan(
     model = _Model(situation, hangs=hangs)
     snapshot, now = situation.snapshot.with_instances(model.changed.values()), situation.now
     machine = RecoveryMachine(
-        _recovery(situation), situation.catch_up_timeout, situation.policy, side_effects, situation.former_primaries
+        _recovery(situation),
+        situation.catch_up_timeout,
+        situation.policy,
+        side_effects,
+        situation.former_primaries,
+        has_agent=situation.has_agent and not model.crashes,  # An assumed crash may be that of the whole host.
     )
     commands = deque(machine.start(snapshot, now).commands)
     while commands:
@@ -79,6 +86,9 @@ def plan(
         if step.state is not StepState.SKIPPED or step.remaining_statements
     )
     decision = run.plan or situation.plan(None, (), recovery.loss or Loss(LossState.UNKNOWN))
+    if run.rescue is not None:
+        proof = f"none if the agent of {situation.failed} can read its binary log, which this plan assumes"
+        decision = replace(decision, loss=Loss(LossState.UNKNOWN, proof=proof))
     first = decision.interim or decision.chosen
     promotes = first is not None and run.is_done(StepKind.PROMOTE)
     estimate = time_until_writes(steps, instance_of(snapshot, first), situation.failed) if first and promotes else None
@@ -106,10 +116,10 @@ class _Model:
     def __init__(self, situation: Situation, *, hangs: bool) -> None:
         self._hangs = hangs
         self._situation = situation
-        self._crashes = (
+        self.crashes = (
             situation.kind.counts_as_promotion and situation.primary.takes_writes and not situation.primary.stalled
         )
-        self.changed = {server.key: server for server in _at_one_moment(situation, crashes=self._crashes)}
+        self.changed = {server.key: server for server in _at_one_moment(situation, crashes=self.crashes)}
 
     def server(self, key: InstanceKey) -> Instance:
         return self.changed.get(key) or instance_of(self._situation.snapshot, key)
@@ -119,16 +129,15 @@ class _Model:
         if step.instance is None or step.kind in (StepKind.PUBLISH, StepKind.DOWNTIME, StepKind.END_DOWNTIME):
             return StepResult(number, done)
         server = self.server(step.instance)
-        if (
-            isinstance(command, FenceCommand)
-            and self._situation.policy.fence_required
-            and (server.stalled or not server.reading.last_check_valid)
-        ):
+        is_down = server.stalled or not server.reading.last_check_valid
+        if isinstance(command, FenceCommand) and command.by_agent and is_down:
+            return StepResult(number, done, "its agent confirms that its process has ended, or kills it", gone=True)
+        if isinstance(command, FenceCommand) and self._situation.policy.fence_required and is_down:
             return StepResult(
                 number, done, "policy requires it: no server is promoted unless this step or a fencing hook succeeds"
             )
         if not server.reading.last_check_valid:
-            gone = self._crashes and not self._hangs and server.key == self._situation.failed
+            gone = self.crashes and not self._hangs and server.key == self._situation.failed
             return StepResult(number, StepState.FAILED, error=server.reading.error, dead=True, gone=gone)
 
         if step.kind is StepKind.FENCE and server.stalled:
@@ -141,7 +150,11 @@ class _Model:
                 return FenceResult(number, done, reading=server)
             case StepKind.PREFLIGHT:
                 return PreflightResult(number, done, reading=server, has_account=True)
-            case StepKind.FREEZE | StepKind.VERIFY | StepKind.MAKE_READ_ONLY | StepKind.CONFIGURE:
+            case StepKind.RESCUE:
+                self.changed[server.key] = drained(server, fetched=self._situation.primary.executed_gtid_set)
+                reading = self.changed[server.key]
+                return RescueResult(number, done, reading=reading, offer=LogOffer("…"), logged=executed(reading))
+            case StepKind.FREEZE | StepKind.VERIFY | StepKind.MAKE_READ_ONLY | StepKind.CONFIGURE | StepKind.END_RESCUE:
                 return StepResult(number, done, reading=server)
             case StepKind.BLOCK:
                 return BlockResult(number, done, gtid_set=server.executed_gtid_set)

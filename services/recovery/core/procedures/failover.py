@@ -1,6 +1,6 @@
 """The failover: replaces a primary that has failed, or that an operator has declared failed. Pure.
 
-    fence + freeze -> choose -> drain -> catch up -> promote -> publish -> re-point -> verify
+    fence + freeze -> rescue -> choose -> drain -> catch up -> promote -> publish -> re-point -> verify
 
 The guards (`docs/concepts/safety.md`) are checked with new readings right before the promotion. The procedure only
 removes what they would object to. Whenever a candidate fails or a guard objects, it starts again from the top with what
@@ -9,24 +9,28 @@ it knows by then. Any failure before the promotion is rolled back.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
-from services.recovery.core.model.plan import CandidateVerdict, Plan, PlanRefusal
+from services.recovery.core.model.plan import CandidateVerdict, Plan, PlanRefusal, PromotionCandidate
 from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.operations import EndRescue
 from services.recovery.core.plan.failover import plan_adoption
 from services.recovery.core.plan.planning import decide
 from services.recovery.core.plan.steps import (
     catch_up_step,
     drain_step,
+    end_rescue_step,
     fence_step,
     freeze_steps,
     lock_out_step,
+    rescue_step,
 )
 from services.recovery.core.plan.switchover import why_not_forced
-from services.recovery.core.positions import applied_all, missing, received
+from services.recovery.core.positions import applied_all, by_position, missing, received
 from services.recovery.core.procedures.promotion import (
     choose,
     complete_promotion,
@@ -36,7 +40,8 @@ from services.recovery.core.procedures.promotion import (
     with_rollback,
 )
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.situation import Situation
+from services.recovery.core.replicate_from import has_filters
+from services.recovery.core.situation import Situation, read_from
 from services.shared.registry.policy import LossRule
 from services.shared.topology.key import InstanceKey
 
@@ -46,17 +51,20 @@ availability first."""
 _ROUNDS_PER_SERVER: Final = 3
 """A replica can fail to catch up, meet an objection, and then fail to be promoted."""
 FENCERS_HOLD: Final = timedelta(seconds=30)
-"""The hold of a fence that may call fencing hooks."""
+"""The hold of a fence that may call an agent or fencing hooks."""
+_END_RESCUE_ATTEMPTS: Final = 3
+"""Each waits 8 s for the applier of the temporary channel to stop."""
 
 
 @dataclass
 class Setbacks:
-    """What has failed so far; see `Situation` for the servers."""
+    """What has failed so far, and the replicas that had their attempt at a rescue; see `Situation` for the others."""
 
     excluded: dict[InstanceKey, str] = field(default_factory=dict)
     stuck: dict[InstanceKey, str] = field(default_factory=dict)
     passed_over: set[InstanceKey] = field(default_factory=set)
     objections: list[str] = field(default_factory=list)
+    rescued: set[InstanceKey] = field(default_factory=set)
 
     def __str__(self) -> str:
         return "".join(f"{key}: {why}; " for key, why in (self.stuck | self.excluded).items())
@@ -65,7 +73,7 @@ class Setbacks:
 def failover(run: Run) -> Procedure[None]:
     """Promote the best replica and make the others replicate from it, or roll back."""
     promoted = yield from with_rollback(run, _promote_best_replica(run))
-    fenced = run.is_done(StepKind.FENCE, run.recovery.failed)
+    fenced = run.is_done(StepKind.FENCE, run.recovery.failed) and not run.situation().is_fenced_from_outside
     if not fenced and run.recovery.last_step(StepKind.LOCK_OUT) is None:
         run.record(lock_out_step(run.old_primary))
     yield from complete_promotion(run, promoted)
@@ -73,24 +81,28 @@ def failover(run: Run) -> Procedure[None]:
 
 def _promote_best_replica(run: Run) -> Procedure[StepResult]:
     setbacks = Setbacks()
+    yield from _end_rescues(run, setbacks)
     # The choice of a former leader stands: it may already have promoted that replica.
-    promoted = (yield from _promote(run, setbacks)) if run.is_done(StepKind.CHOOSE) else None
+    is_chosen = run.is_done(StepKind.CHOOSE) and run.recovery.successor not in setbacks.excluded
+    promoted = (yield from _promote(run, setbacks)) if is_chosen else None
     rounds_left = _ROUNDS_PER_SERVER * len(run.situation().cluster)
     while promoted is None:
         if (rounds_left := rounds_left - 1) < 0:
             raise Abort(f"{setbacks}the servers keep changing")
 
         # 1. Stop all movement, so that positions can be compared.
-        yield from _fence_and_freeze(run)
+        yield from _fence_and_freeze(run, setbacks)
 
         # 2. A replica that an operator has promoted is the only candidate. All other servers are read-only.
         plan = plan_adoption(_situation(run, setbacks))
         yield from stop_other_writers(run, besides=plan.chosen if plan else None)
         require_single_writer(run, plan.chosen if plan else None)
 
-        # 3. A primary that answered its fence still has every transaction, so none need be lost.
+        # 3. A primary that answered its fence has every transaction, and so have the files of one whose host lives.
         if plan is None and run.situation().fenced is not None:
             yield from _fetch_from_old_primary(run, setbacks)
+        elif plan is None and run.has_agent and run.situation().is_fenced_from_outside:
+            yield from _rescue(run, setbacks)
 
         # 4. Choose, and state the loss. Policy may refuse it.
         plan = plan or decide(_situation(run, setbacks))
@@ -102,7 +114,7 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
     return promoted
 
 
-def _fence_and_freeze(run: Run) -> Procedure[None]:
+def _fence_and_freeze(run: Run, setbacks: Setbacks) -> Procedure[None]:
     """Fence the old primary, and stop the replicas from receiving; in later rounds, only those that came back."""
     situation, primary, is_first_round = run.situation(), run.old_primary, run.fence is None
     has_begun = run.recovery.last_step(StepKind.FENCE, primary.key) is not None
@@ -116,17 +128,62 @@ def _fence_and_freeze(run: Run) -> Procedure[None]:
         run.observe(primary)  # Once its clients are gone, discovery may no longer see that it cannot commit.
     frozen = {step.instance for step in run.recovery.steps if step.kind is StepKind.FREEZE and not is_first_round}
     steps = [*freeze_steps([replica for replica in situation.members if replica.key not in frozen], primary.key)]
-    if is_first_round or (primary.reading.last_check_valid and not situation.is_fenced):
-        steps.insert(0, replace(fence_step(primary), hold=FENCERS_HOLD if run.policy.fence_required else None))
-    yield Together(steps)
+    kills = False
+    if is_first_round or (
+        primary.reading.last_check_valid and (situation.is_fenced_from_outside or not situation.is_fenced)
+    ):
+        hold = FENCERS_HOLD if run.policy.fence_required or run.has_agent else None
+        steps.insert(0, replace(fence_step(primary), hold=hold))
+        # A primary that hangs may continue, which is better than no primary.
+        kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, setbacks).chosen)
+    yield Together(steps, kills=kills)
+
+
+def _plan_ignoring_loss(run: Run, setbacks: Setbacks) -> Plan:
+    policy = replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST)
+    return decide(replace(_situation(run, setbacks), policy=policy, automatic=False))
+
+
+def _rescue(run: Run, setbacks: Setbacks) -> Procedure[None]:
+    """Let the most advanced candidate fetch what only the files of the ended primary have. A failure blocks nothing."""
+    failed = run.recovery.failed
+    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, setbacks)).chosen:
+        replica = run.server(plan.interim or plan.chosen)
+        source = read_from(replica, failed)
+        has = received(replica, source)
+        # The temporary channel would not have the filters of the replica's own.
+        if replica.key in setbacks.rescued or has is None or by_position(replica, source) or has_filters(replica):
+            return
+        setbacks.rescued.add(replica.key)
+        if not applied_all(replica, source):
+            drained = yield from execute(drain_step(replica), target=str(has), longest=_time_left(run, plan.candidates))
+            if not drained.done:
+                _note_undrained(run, setbacks, replica.key, drained)
+                continue
+        yield from execute(rescue_step(run.server(replica.key), failed))
+        yield from _end_rescues(run, setbacks)
+        if run.server(replica.key).reading.last_check_valid:
+            return
+
+
+def _end_rescues(run: Run, setbacks: Setbacks) -> Procedure[None]:
+    """Remove the temporary channels, also those of a former leader. A replica that may still have one is excluded."""
+    for attempts_left in reversed(range(_END_RESCUE_ATTEMPTS)):
+        last = {step.instance: step for step in run.recovery.steps if step.operations_of(EndRescue)}
+        unfinished = (
+            key for key, step in last.items() if (step.kind, step.state) != (StepKind.END_RESCUE, StepState.DONE)
+        )
+        replicas = [run.server(key) for key in unfinished if key and key not in setbacks.excluded]
+        if not replicas:
+            return
+        for replica, result in zip(replicas, (yield Together(list(map(end_rescue_step, replicas)))), strict=True):
+            if not result.done and (result.dead or not attempts_left):
+                setbacks.excluded[replica.key] = f"its temporary channel was not removed: {result.error}"
 
 
 def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
     """Let the most advanced candidate receive what only the fenced primary has."""
-    situation = _situation(run, setbacks)
-    plan = decide(
-        replace(situation, policy=replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST), automatic=False)
-    )
+    situation, plan = _situation(run, setbacks), _plan_ignoring_loss(run, setbacks)
     if plan.chosen is None:
         return
     replica = run.server(plan.interim or plan.chosen)
@@ -167,11 +224,12 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
         drained = yield from execute(
-            drain_step(first), then=fetch or (promote if is_quick else None), longest=_time_left(run)
+            drain_step(first),
+            then=fetch or (promote if is_quick else None),
+            longest=_time_left(run, run.recovery.candidates),
         )
         if not drained.done:
-            failures = setbacks.stuck if run.server(first.key).reading.last_check_valid else setbacks.excluded
-            failures[first.key] = f"it did not apply its relay log: {drained.error}"
+            _note_undrained(run, setbacks, first.key, drained)
             return None
         if isinstance(drained, ApplierResult) and drained.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
@@ -194,15 +252,20 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     return None
 
 
+def _note_undrained(run: Run, setbacks: Setbacks, replica: InstanceKey, drained: StepResult) -> None:
+    failures = setbacks.stuck if run.server(replica).reading.last_check_valid else setbacks.excluded
+    failures[replica] = f"it did not apply its relay log: {drained.error}"
+
+
 def _unfrozen(run: Run) -> list[InstanceKey]:
     """Return the replicas whose freeze has left the IO thread running."""
     freezes = {step.instance: step for step in run.recovery.steps if step.kind is StepKind.FREEZE}
     return [key for key, step in freezes.items() if key and step.state is StepState.DONE and step.remaining_statements]
 
 
-def _time_left(run: Run) -> timedelta | None:
+def _time_left(run: Run, candidates: Sequence[PromotionCandidate]) -> timedelta | None:
     """Return how long an applier that makes progress is waited for; None = until it has finished."""
-    has_alternative = any(candidate.verdict is CandidateVerdict.ELIGIBLE for candidate in run.recovery.candidates)
+    has_alternative = any(candidate.verdict is CandidateVerdict.ELIGIBLE for candidate in candidates)
     if not has_alternative or run.policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
         return None
     return max((run.recovery.start_time or run.now) + DEADLINE - run.now, run.drain_timeout)

@@ -28,6 +28,8 @@ from services.recovery.core.commands import (
     FreezeCommand,
     GuardResult,
     HookCommand,
+    RescueCommand,
+    RescueResult,
     StepResult,
     VerifyCommand,
 )
@@ -93,6 +95,8 @@ HOLDS: Final = {
     StepKind.MAKE_READ_ONLY: timedelta(seconds=10),
     StepKind.BLOCK: timedelta(seconds=10),
     StepKind.FREEZE: timedelta(seconds=15),
+    StepKind.RESCUE: timedelta(seconds=30),
+    StepKind.END_RESCUE: timedelta(seconds=30),
     StepKind.DEMOTE: timedelta(seconds=20),
     StepKind.CATCH_UP: timedelta(seconds=20),
     StepKind.DRAIN: timedelta(seconds=10),
@@ -120,6 +124,8 @@ _PHASES: Final = {
     StepKind.DEMOTE: "prepare",
     StepKind.BLOCK: "block",
     StepKind.DRAIN: "drain",
+    StepKind.RESCUE: "rescue",
+    StepKind.END_RESCUE: "rescue",
     StepKind.CATCH_UP: "catch_up",
     StepKind.PROMOTE: "promote",
     StepKind.PUBLISH: "publish",
@@ -182,15 +188,18 @@ class RecoveryMachine:
         policy: PlanningPolicy = DEFAULT_POLICY,
         side_effects: SideEffects = NO_SIDE_EFFECTS,
         former_primaries: frozenset[InstanceKey] | None = None,
+        *,
+        has_agent: bool = False,
     ) -> None:
         """Continue from the current state of a recovery.
 
         Args:
             drain_timeout: Longest time without progress of the candidate's applier, unless the request sets a limit.
-            former_primaries: See `Situation`.
+            former_primaries, has_agent: See `Situation`.
         """
         self.run = Run(recovery, policy, drain_timeout, former_primaries)
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
+        self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is failover
         self._side_effects = side_effects
         self._procedure = self._with_hooks()
         self._replicas: tuple[InstanceKey, ...] = ()
@@ -252,7 +261,8 @@ class RecoveryMachine:
         steps = (
             command.step
             for command in self._running.values()
-            if isinstance(command, ApplierCommand) or command.step.kind in (StepKind.EXPORT, StepKind.COPY)
+            if isinstance(command, ApplierCommand | RescueCommand)
+            or command.step.kind in (StepKind.EXPORT, StepKind.COPY)
         )
         shown = [
             replace(step, outcome=progress)
@@ -415,7 +425,12 @@ class RecoveryMachine:
                 calls = tuple(
                     HookCall(hook, self._facts(), hook.idempotency_key(recovery.recovery_id)) for hook in hooks
                 )
-                return FenceCommand(step, recovery, server, urgent=recovery.successor is None, hooks=calls)
+                urgent, by_agent = recovery.successor is None, run.has_agent
+                return FenceCommand(
+                    step, recovery, server, urgent=urgent, by_agent=by_agent, kills=batch.kills, hooks=calls
+                )
+            case StepKind.RESCUE:
+                return RescueCommand(step, recovery, server, primary=run.old_primary, timeout=run.policy.rescue_timeout)
             case StepKind.FREEZE:
                 assert server is not None
                 current = is_current(server, run.snapshot.instances.get(recovery.failed), run.now)
@@ -539,6 +554,10 @@ class RecoveryMachine:
         server = former or self.run.old_primary
         fences = [step for step in self.recovery.steps if (step.kind, step.instance) == (StepKind.FENCE, server.key)]
         is_settled = bool(fences) and fences[-1].state in (StepState.RUNNING, StepState.DONE)
+        if former is None and is_settled and self.run.situation().is_fenced_from_outside:
+            # Such a fence ends with a restart. Discovery's reading of a stalled server may be older than it.
+            seen_time, fenced_time = instance_of(snapshot, server.key).reading.last_seen_time, _end_time(fences[-1])
+            is_settled = seen_time is None or fenced_time is None or seen_time < fenced_time
         is_too_soon = server.key in self._late_fences and now < self._late_fences[server.key] + _FENCE_PAUSE
         if is_settled or is_too_soon or len(fences) >= _MOST_FENCES or not self._must_fence(server, fences):
             return None
@@ -576,9 +595,15 @@ def _discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:
     ]
 
 
+def _end_time(step: Step) -> datetime | None:
+    return step.start_time + step.elapsed if step.start_time is not None and step.elapsed is not None else None
+
+
 def _ended(step: Step, result: StepResult, now: datetime) -> Step:
     assert result.state.ended
     nothing_sent = result.dead or isinstance(result, GuardResult)
+    if isinstance(result, RescueResult) and not (result.offer and result.offer.gtid_set):
+        step = replace(step, operations=(), undo=())
     return replace(
         step,
         undo=() if nothing_sent else step.undo,

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from services.recovery.core.commands import GuardResult, StepResult
+from services.recovery.core.commands import GuardResult, RescueResult, StepResult
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
@@ -35,6 +35,7 @@ class Together:
         target: CATCH_UP and DRAIN: the GTID set to wait for; empty: what was received when the candidate was chosen.
         keeps_up: CATCH_UP: the source is writable, and the replica must keep up with it.
         longest: Longest wait for an applier that makes progress; None = no limit.
+        kills: FENCE: the agent may kill the process of the failed primary.
         followers: VERIFY: the servers that should replicate.
         former: VERIFY: an old primary that has no source.
     """
@@ -44,6 +45,7 @@ class Together:
     target: str = ""
     keeps_up: bool = False
     longest: timedelta | None = None
+    kills: bool = False
     followers: Sequence[InstanceKey] = ()
     former: Instance | None = None
 
@@ -75,7 +77,9 @@ class Run:
         readings: Servers as this recovery has read them; they take precedence over the snapshot.
         read_times: When each was read, unless a step has changed it since.
         rebuild_hook: See `Situation`.
+        has_agent: See `Situation`; as it was when this leader began.
         fence: The newest result of a fence of the failed server.
+        rescue: See `Situation`.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
         announced: The intent that was written for `Together.then`.
@@ -97,7 +101,9 @@ class Run:
         self.readings: dict[InstanceKey, Instance] = {}
         self.read_times: dict[InstanceKey, datetime] = {}
         self.rebuild_hook = ""
+        self.has_agent = False
         self.fence: StepResult | None = None
+        self.rescue: RescueResult | None = None
         self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Step | None = None
@@ -137,6 +143,7 @@ class Run:
             "catch_up_timeout": self.drain_timeout,
             "automatic": recovery.started_by == AUTOMATIC,
             "fence": self.fence,
+            "rescue": self.rescue,
             "ended": frozenset(self._ended),
             "maybe_promoted": recovery.maybe_promoted,
             "steps": recovery.steps,
@@ -169,7 +176,9 @@ class Run:
         if result.gone:
             self._ended.add(server.key)
         if step.kind in (StepKind.FENCE, StepKind.BLOCK) and server.key == self.recovery.failed:
-            self.fence = result
+            self.fence, self.rescue = result, None  # It may have run again since its log was read.
+        if isinstance(result, RescueResult):
+            self.rescue = result
         reads = step.kind in (StepKind.FENCE, StepKind.FREEZE, StepKind.PREFLIGHT)
         # The steps after a promotion copy the channel that the new primary had before.
         if result.reading is not None and step.kind is not StepKind.PROMOTE:

@@ -1,7 +1,7 @@
 """The loss of a failover: which acknowledged transactions the new primary may lack. Pure.
 
 `expected_loss` is the claim at the promotion, and `actual_loss` corrects it when the old primary has returned. What
-cannot be proven is unknown, and unknown is not zero. `docs/concepts/safety.md#the-stated-loss` has the two proofs and
+cannot be proven is unknown, and unknown is not zero. `docs/concepts/safety.md#the-stated-loss` has the three proofs and
 their assumptions.
 """
 
@@ -14,7 +14,8 @@ from datetime import UTC, datetime, timedelta
 from functools import reduce
 from typing import Final
 
-from services.recovery.core.commands import FenceResult
+from services.recovery.core.agents import LogOffer
+from services.recovery.core.commands import FenceResult, RescueResult
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -52,11 +53,41 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
     if has is None:
         return Loss(LossState.UNKNOWN, "", "the position of the new primary could not be read")
 
-    acknowledged, evidence = _acknowledged(situation, holdings)
+    loss = _loss_by(*_acknowledged(situation, holdings), situation, successor, holdings, has)
+    rescue = situation.rescue
+    if rescue is None or loss.state is LossState.PROVEN_NONE:
+        return loss
+    if rescue.offer is not None and type(rescue.logged) is type(has):
+        # The log also has commits that were never acknowledged, so semi-sync may prove a smaller loss.
+        by_log = _loss_by(*_logged(situation, rescue, rescue.offer), situation, successor, holdings, has, rescue.logged)
+        loss = min(by_log, loss, key=lambda bound: (bound.state is LossState.UNKNOWN, bound.transaction_count or 0))
+    return replace(loss, proof=f"{loss.proof}; the rescue failed: {rescue.error}") if rescue.error else loss
+
+
+def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tuple[AcknowledgedTransactions, str]:
+    """Return the transactions in the files of a primary that its agent has fenced, or why there may have been more."""
+    doubt = offer.doubt and "its agent could not read its whole binary log"
+    if offer.rebooted and not flushes_each_commit(situation.primary):
+        doubt = "its host has restarted, and it did not flush each commit"
+    state = AcknowledgedState.UNKNOWN if doubt else AcknowledgedState.BOUNDED
+    bound = AcknowledgedTransactions(state, str(rescue.logged), found_time=situation.now, process_ended=True)
+    return bound, doubt or "the agent of the failed primary read its binary log after its process had ended"
+
+
+def _loss_by(
+    acknowledged: AcknowledgedTransactions,
+    evidence: str,
+    situation: Situation,
+    successor: Instance,
+    holdings: Mapping[InstanceKey, Held],
+    has: GtidSet,
+    logged: GtidSet | None = None,
+) -> Loss:
+    """Return the loss that follows from one bound; `has` are the transactions of the successor."""
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
     last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.primary)
-    seen = (last, *(holding.replicated for holding in holdings.values()), *elsewhere)
+    seen = (last, logged, *(holding.replicated for holding in holdings.values()), *elsewhere)
     lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
 
     doubt = _why_unproven(situation, successor) if is_bounded else evidence

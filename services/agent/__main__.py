@@ -1,0 +1,45 @@
+"""`python -m services.agent`: reads `agent.toml`, and serves until a signal ends it. It has nothing to clean up."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import sys
+from pathlib import Path
+
+from services.agent.app import Agent
+from services.agent.memory import Memory
+from services.agent.settings import AgentSettings, read_settings, settings_file
+from services.shared.runtime.logs import start_logging
+from services.shared.runtime.values import EXIT_CONFIG
+
+log = logging.getLogger(__name__)
+
+
+async def serve(settings: AgentSettings, memory: Memory) -> None:
+    log.info("agent.serving", extra={"ports": [server.port for server in settings.servers]})
+    await Agent(settings, memory).run()
+
+
+def main() -> int:
+    os.umask(0o077)
+    try:
+        settings = read_settings(settings_file(os.environ))
+        for file in settings.tls_files:
+            file.read_bytes()
+        memory = Memory(Path(settings.data_dir, "state.json"))
+    except OSError as error:
+        sys.stderr.write(f"cannot read {error.filename}: {error.strerror}; `primacy agent join` sets the agent up\n")
+        return EXIT_CONFIG
+    except ValueError as error:
+        sys.stderr.write(f"{error}\n")
+        return EXIT_CONFIG
+    start_logging("agent", socket.gethostname(), "INFO")
+    asyncio.run(serve(settings, memory))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,80 @@
+"""What the agent keeps through its own restart."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+
+from services.agent.process import Process
+from services.shared.runtime.private_files import replace_file
+
+log = logging.getLogger(__name__)
+
+_STALLED_S: Final = 0.3
+"""Longest wait for the file: a fence is also needed when the host's disk is frozen."""
+_RETRY_S: Final = 5.0
+
+
+class Facts(msgspec.Struct):
+    """The content of the file.
+
+    Attributes:
+        fencing_token: The highest one that a node has sent.
+        nodes: The recovery services, according to the last leader.
+        epochs: The highest epoch of each cluster, by its UUID.
+        processes: The last process at each port.
+    """
+
+    fencing_token: int = 0
+    nodes: tuple[str, ...] = ()
+    epochs: dict[str, int] = {}
+    processes: dict[int, Process] = {}
+
+
+class Memory:
+    """The facts, and the task that writes them when they have changed."""
+
+    def __init__(self, file: Path) -> None:
+        """Read the file if there is one; raise `OSError`, or `ValueError` if it is damaged."""
+        self._file = file
+        try:
+            self.facts = msgspec.json.decode(file.read_bytes(), type=Facts) if file.exists() else Facts()
+        except msgspec.DecodeError as error:
+            raise ValueError(f"{file} is damaged ({error}); remove it") from None
+        self._written = msgspec.json.encode(self.facts)
+        self._changed = asyncio.Event()
+        self._saved = asyncio.Event()
+        self._saved.set()
+
+    def save(self) -> None:
+        """Write the facts soon, if they have changed."""
+        if msgspec.json.encode(self.facts) != self._written:
+            self._saved.clear()
+            self._changed.set()
+
+    async def saved(self) -> None:
+        """Wait until the facts are on disk, unless that stalls or fails."""
+        if not self._saved.is_set():
+            waiter = asyncio.ensure_future(self._saved.wait())
+            await asyncio.wait([waiter], timeout=_STALLED_S)
+            waiter.cancel()
+
+    async def run(self) -> NoReturn:
+        """Write the file after changes, until cancelled."""
+        while True:
+            await self._changed.wait()
+            content = msgspec.json.encode(self.facts)
+            try:
+                await asyncio.to_thread(replace_file, self._file, content)
+            except OSError as error:
+                log.error("agent.state_not_saved", extra={"file": str(self._file), "problem": error.strerror})
+                await asyncio.sleep(_RETRY_S)
+                continue
+            self._written = content
+            if content == msgspec.json.encode(self.facts):
+                self._changed.clear()
+                self._saved.set()

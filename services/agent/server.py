@@ -1,0 +1,266 @@
+"""One database server of this host: watches its process and its disks, and carries out the actions on it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import ssl
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
+from typing import Final, NoReturn
+
+from primacy.recovery.v1 import agent_pb2 as pb
+from primacy.recovery.v1.health_pb2 import AgentReport
+from pyroute2 import AsyncIPRoute
+
+from services.agent import sockets
+from services.agent.binary_log import files_of, find_tail
+from services.agent.errors import Refused
+from services.agent.gate import Gate
+from services.agent.memory import Memory
+from services.agent.process import Process, owner_of
+from services.agent.replication_source import ReplicationSource
+from services.agent.settings import AgentSettings, ServerSettings
+from services.agent.virtual_ip import VirtualIp
+from services.shared.runtime.clock import boot_id
+
+log = logging.getLogger(__name__)
+
+_SEARCH_S: Final = 0.2
+"""Interval at which a port without a listener is checked."""
+_BLIND_S: Final = 5.0
+"""The same if the process behind a listener was not found: that search reads all of `/proc`."""
+_DRAIN_PAUSES_S: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4)
+_DISKS_S: Final = 2.0
+_ANNOUNCE_S: Final = 5.0
+"""Interval at which virtual IPs are checked and announced again: a host that was cut off may have claimed them."""
+
+Addresses = Collection[IPv4Address | IPv6Address]
+
+
+class Server:
+    """Create and use it in the event loop."""
+
+    def __init__(
+        self, settings: ServerSettings, agent: AgentSettings, memory: Memory, changed: Callable[[], None]
+    ) -> None:
+        """Prepare it; `changed` is called when the nodes should get a report at once."""
+        self.port = settings.port
+        self._settings = settings
+        self._agent = agent
+        self._memory = memory
+        self._changed = changed
+        self._loop = asyncio.get_running_loop()
+        self._gate = Gate(self.port)
+        self._running = False
+        self._problems: dict[str, str] = {}
+        self._free_percent: dict[str, int] = {}
+        self._waits: set[tuple[int, str]] = set()
+        self._stalled = False
+        self._source: ReplicationSource | None = None
+        self._is_primary: bool | None = None
+        """None until a node has sent the newest epoch: virtual IPs then stay as they are."""
+        self._role_changed = asyncio.Event()
+        self._virtual_ips = [
+            VirtualIp(address, settings.interface, self.port, AsyncIPRoute()) for address in settings.virtual_ips
+        ]
+
+    @property
+    def _process(self) -> Process | None:
+        return self._memory.facts.processes.get(self.port)
+
+    def report(self) -> AgentReport:
+        return AgentReport(
+            process=str(self._process or ""),
+            running=self._running,
+            gate_closed=self._gate.is_closed,
+            free_percent=self._free_percent,
+            stalled=self._stalled,
+            virtual_ips={str(virtual_ip.address): virtual_ip.is_held for virtual_ip in self._virtual_ips},
+            problems=[f"cannot {task}: {problem}" for task, problem in sorted(self._problems.copy().items())],
+        )
+
+    async def run(self) -> None:
+        """Watch the server until cancelled."""
+        with self._attempt("reset connections"):
+            sockets.check_reset()
+        with self._attempt("close the port"):
+            self._gate.check()
+        for watch in (self._watch_process, self._watch_disks):  # Either may block for ever.
+            threading.Thread(target=watch, daemon=True).start()
+        await self._keep_virtual_ips()
+
+    @contextmanager
+    def _attempt(self, task: str) -> Iterator[None]:
+        """Turn an error into a problem in the report, until the same task succeeds."""
+        try:
+            yield
+        except OSError as error:
+            problem = error.strerror or str(error)
+            if self._problems.get(task) != problem:
+                log.warning("agent.problem", extra={"port": self.port, "task": task, "problem": problem})
+            self._problems[task] = problem
+        else:
+            self._problems.pop(task, None)
+
+    # The process.
+
+    def _watch_process(self) -> NoReturn:
+        while True:
+            process, pause_s = None, _BLIND_S
+            with self._attempt("watch its process"):
+                listeners = sockets.sockets_at(self.port, sockets.LISTENING)
+                process = owner_of([listener.inode for listener in listeners]) if listeners else None
+                if process is None and self._has_unknown(listeners):
+                    raise OSError("none that the agent may inspect has all listeners of the port")
+                pause_s = _SEARCH_S
+                if process is not None:
+                    self._problems.pop("watch its process", None)
+                    self._loop.call_soon_threadsafe(self._note_process, process, True)
+                    process.wait()
+                    with self._attempt("reset connections"):
+                        self._reset_sockets(listeners)
+                    self._loop.call_soon_threadsafe(self._note_process, process, False)
+            time.sleep(pause_s)
+
+    def _has_unknown(self, listeners: Sequence[sockets.Socket]) -> bool:
+        """Return whether a listener does not belong to the last process, which may be dying."""
+        last = self._process
+        known = last.listeners if last is not None and last.boot_id == boot_id() else frozenset()
+        return any(listener.inode not in known for listener in listeners)
+
+    def _note_process(self, process: Process, running: bool) -> None:
+        facts = {"port": self.port, "server_process": str(process)}
+        if running:
+            log.info("agent.process_found", extra=facts)
+        else:
+            log.warning("agent.process_ended", extra=facts)
+        self._memory.facts.processes[self.port], self._running = process, running
+        self._memory.save()
+        self._changed()
+
+    def _reset_sockets(self, listeners: Sequence[sockets.Socket]) -> None:
+        """Close the sockets of a dying process, as the kernel will when it has freed the memory.
+
+        Nodes and replicas then see the death themselves, so no decision rests on a report. The listeners go first,
+        because their clients reconnect at once. Data that was sent to a replica is delivered before its reset.
+        """
+        sockets.reset(listeners)
+        for pause_s in _DRAIN_PAUSES_S:
+            connections = sockets.sockets_at(self.port, sockets.CONNECTED)
+            if sockets.sockets_at(self.port, sockets.LISTENING):  # The connections may be those of the next process.
+                return
+            sockets.reset(connection for connection in connections if not connection.unacknowledged)
+            if not any(connection.unacknowledged for connection in connections):
+                return
+            time.sleep(pause_s)
+
+    def _watch_disks(self) -> NoReturn:
+        while True:
+            if (process := self._process) is not None:
+                with self._attempt("read its disks"):
+                    earlier, self._waits = self._waits, process.storage_waits() if self._running else set()
+                    self._stalled = bool(earlier & self._waits)
+                    directories = {process.data_dir, *(str(Path(index).parent) for index in process.log_indexes)}
+                    usage = {directory: os.statvfs(directory) for directory in directories}
+                    self._free_percent = {name: 100 * of.f_bavail // (of.f_blocks or 1) for name, of in usage.items()}
+            time.sleep(_DISKS_S)
+
+    # The desired state.
+
+    def assign(self, *, is_primary: bool) -> None:
+        if is_primary is not self._is_primary:
+            self._is_primary = is_primary
+            self._role_changed.set()
+
+    def set_gate(self, wanted: pb.Assignment.Gate.ValueType, nodes: Addresses) -> None:
+        was_closed = self._gate.is_closed
+        if wanted == pb.Assignment.GATE_CLOSE or (wanted == pb.Assignment.GATE_KEEP and was_closed):
+            with self._attempt("close the port"):
+                self._gate.close(nodes)
+        elif wanted == pb.Assignment.GATE_OPEN and self._gate.may_be_closed:
+            with self._attempt("close the port"):
+                self._gate.open()
+        if self._gate.is_closed != was_closed:
+            log.info("agent.gate_changed", extra={"port": self.port, "closed": not was_closed})
+
+    async def _keep_virtual_ips(self) -> NoReturn:
+        while True:
+            is_urgent = self._role_changed.is_set()
+            self._role_changed.clear()
+            for virtual_ip in self._virtual_ips:
+                was_held = virtual_ip.is_held
+                with self._attempt(f"manage {virtual_ip.address}"):
+                    await virtual_ip.read()
+                    if self._is_primary is not None:
+                        await (virtual_ip.hold() if self._is_primary else virtual_ip.release())
+                if virtual_ip.is_held != was_held:
+                    log.info("agent.virtual_ip", extra={"address": str(virtual_ip.address), "held": not was_held})
+                    self._changed()
+            with suppress(TimeoutError):  # The first announcement is repeated soon, because it may get lost.
+                await asyncio.wait_for(self._role_changed.wait(), _SEARCH_S if is_urgent else _ANNOUNCE_S)
+
+    # Actions.
+
+    def fence(self, action: pb.AgentAction.Fence, nodes: Addresses) -> pb.AgentResult:
+        """Make sure that the server acknowledges no more commits; raise `Refused` or `OSError`."""
+        process = self._process
+        kills = process is not None and str(process) == action.process and self._is_alive(process)
+        if not kills:
+            self._require_ended()
+        self.set_gate(pb.Assignment.GATE_CLOSE, nodes)
+        try:
+            if kills and process is not None:
+                process.kill()
+            process = self._require_ended()
+        except (Refused, OSError):
+            self.set_gate(pb.Assignment.GATE_OPEN, nodes)
+            raise
+        gate = "admits only nodes" if self._gate.is_closed else f"stays open ({self._problems['close the port']})"
+        state = "was killed" if kills else "is shutting down" if self._is_alive(process) else "has ended"
+        return pb.AgentResult(outcome=f"process {process.pid} {state}; its port {gate}")
+
+    def _is_alive(self, process: Process) -> bool:
+        return process.boot_id == boot_id() and process.is_running()
+
+    def _require_ended(self) -> Process:
+        """Return the last process; raise `Refused` unless it has ended, and no other one listens.
+
+        A normal shutdown counts once the port has no socket left: it may go on for minutes, but acknowledges nothing.
+        """
+        process, listeners = self._process, sockets.sockets_at(self.port, sockets.LISTENING)
+        if process is None:
+            raise Refused("the agent has never seen its process")
+        if self._is_alive(process) and (listeners or sockets.sockets_at(self.port, sockets.CONNECTED)):
+            raise Refused(f"process {process.pid} is running")
+        if self._has_unknown(listeners):
+            raise Refused("it has restarted")
+        return process
+
+    async def serve_log(self, action: pb.AgentAction.ServeLog) -> pb.AgentResult:
+        """Offer a replica the transactions that it lacks; raise `Refused` or `OSError`."""
+        process, deadline_s = self._require_ended(), time.monotonic() + action.timeout.ToNanoseconds() / 1e9
+
+        def offer() -> pb.AgentResult:
+            paths = files_of(process, action.log_file)
+            tail = find_tail(paths, action.gtid_set, action.log_file, action.log_position, deadline_s)
+            result = pb.AgentResult(gtid_set=tail.gtid_set, doubt=tail.doubt, rebooted=process.boot_id != boot_id())
+            if tail.spans:
+                if self._source is not None:
+                    self._source.close()
+                tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+                tls.load_cert_chain(self._agent.tls.cert_file, self._agent.tls.key_file)
+                port = self._settings.rescue_listener
+                self._source = source = ReplicationSource(tail, action.server_id, port, tls, deadline_s)
+                result.port, result.password = source.port, source.password
+            return result
+
+        result = await asyncio.to_thread(offer)
+        if self._require_ended() != process:
+            raise Refused("it has restarted")
+        return result

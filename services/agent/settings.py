@@ -1,0 +1,96 @@
+"""The agent's file. It does not use the settings of the nodes, whose library takes a quarter of the agent's memory."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from services.shared.runtime.nodes import NodeAddress, Service
+
+_FILE: Final = Path("/etc/primacy-agent/agent.toml")
+FILE_VARIABLE: Final = "PRIMACY_AGENT_CONFIG"
+DATA_DIR: Final = "/var/lib/primacy-agent"
+_RESCUE_PORT_OFFSET: Final = 10_000
+
+Port = Annotated[int, msgspec.Meta(ge=1, le=65_535)]
+
+
+class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One MySQL or MariaDB server of this host.
+
+    Attributes:
+        rescue_port: Where a replica fetches its binary log after its death. None: its port plus 10,000; 0: any.
+        virtual_ips: Addresses that the host has while this server is the primary of its cluster.
+        interface: Where they are added. Empty: the interface whose network contains each of them.
+    """
+
+    port: Port
+    rescue_port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] | None = None
+    virtual_ips: tuple[str, ...] = ()
+    interface: str = ""
+
+    def __post_init__(self) -> None:
+        for address in self.virtual_ips:
+            ip_address(address)
+
+    @property
+    def rescue_listener(self) -> int:
+        default = self.port + _RESCUE_PORT_OFFSET
+        return (default if default <= 65_535 else 0) if self.rescue_port is None else self.rescue_port
+
+
+class TlsFiles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """PEM files: the authorities of the group, and the agent's key and certificate."""
+
+    ca_file: str
+    key_file: str
+    cert_file: str
+
+
+class AgentSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The content of `agent.toml`.
+
+    Attributes:
+        nodes: `HOST` or `HOST:PORT` of each node. The leader adds those that join later.
+        allow_plaintext: Connect to the nodes without TLS: for test environments only. A rescue still uses TLS.
+    """
+
+    nodes: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+    servers: Annotated[tuple[ServerSettings, ...], msgspec.Meta(min_length=1)]
+    tls: TlsFiles
+    data_dir: str = DATA_DIR
+    allow_plaintext: bool = False
+
+    def __post_init__(self) -> None:
+        if len({server.port for server in self.servers}) < len(self.servers):
+            raise ValueError("two servers have the same port")
+        for node in self.nodes:
+            NodeAddress.parse(node)
+
+    @property
+    def node_endpoints(self) -> list[str]:
+        return [NodeAddress.parse(node).endpoint(Service.RECOVERY) for node in self.nodes]
+
+    @property
+    def tls_enabled(self) -> bool:
+        return not self.allow_plaintext
+
+    @property
+    def tls_files(self) -> tuple[Path, Path, Path]:
+        return Path(self.tls.ca_file), Path(self.tls.key_file), Path(self.tls.cert_file)
+
+
+def settings_file(environ: Mapping[str, str]) -> Path:
+    return Path(environ.get(FILE_VARIABLE) or _FILE)
+
+
+def read_settings(file: Path) -> AgentSettings:
+    """Return the settings in a file; raise `OSError`, or `ValueError` with the file, the mistake and its key."""
+    try:
+        return msgspec.toml.decode(file.read_bytes(), type=AgentSettings)
+    except msgspec.DecodeError as error:
+        raise ValueError(f"{file}: {error}") from None

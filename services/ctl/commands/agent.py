@@ -1,0 +1,89 @@
+"""`primacy agent`: sets up the agent of a database host."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+import tomlkit
+import typer
+from cryptography import x509
+
+from services.agent.settings import DATA_DIR, AgentSettings, ServerSettings, TlsFiles, settings_file
+from services.ctl.commands.setup import (
+    NodeArgument,
+    TokenOption,
+    file_errors,
+    has_unit,
+    parse_node,
+    parse_token,
+    systemctl,
+)
+from services.ctl.enrollment import enroll
+from services.ctl.failure import CtlError, Exit
+from services.ctl.node_files import short_address
+from services.ctl.output import OutputFormat
+from services.ctl.session import OutputOption, show
+from services.ctl.text import good, line, strong
+from services.shared.runtime.certificates import AGENT, names_in, private_key
+from services.shared.runtime.private_files import replace_file
+
+_UNIT: Final = "primacy-agent.service"
+
+app = typer.Typer(help="Set up the optional agent of a database host.", no_args_is_help=True)
+
+
+@app.command()
+def join(
+    group: NodeArgument,
+    token: TokenOption,
+    port: Annotated[
+        list[int] | None, typer.Option(min=1, max=65_535, help="Port of a server here; repeatable. Default: 3306.")
+    ] = None,
+    virtual_ip: Annotated[
+        list[str] | None,
+        typer.Option(metavar="ADDRESS", help="This host has it while its server is the primary; repeatable."),
+    ] = None,
+    data_dir: Annotated[Path, typer.Option(help="Directory for the key and the state.")] = Path(DATA_DIR),
+    start: Annotated[bool, typer.Option(help=f"Enable and start {_UNIT}, if it is installed.")] = True,
+    output: OutputOption = OutputFormat.TEXT,
+) -> None:
+    """Add the agent of this host to a group, with a token of `primacy invite --agent`.
+
+    Run it as root on the database host. It writes /etc/primacy-agent/agent.toml and a certificate, which the group
+    renews. When it is repeated without --port and --virtual-ip, the servers in that file are kept.
+    """
+    node, invitation, file = parse_node(group), parse_token(token, "agent"), settings_file(os.environ)
+    if virtual_ip and len(port or ()) > 1:
+        raise CtlError(f"--virtual-ip needs one --port; for several servers, add the addresses to {file}", Exit.USAGE)
+    with file_errors():
+        servers = tuple(ServerSettings(number, virtual_ips=tuple(virtual_ip or ())) for number in port or [3306])
+        if file.exists() and not port and not virtual_ip:
+            servers = msgspec.convert(
+                tomlkit.loads(file.read_text()).unwrap().get("servers"), tuple[ServerSettings, ...]
+            )
+        data_dir = data_dir.absolute()
+        tls = TlsFiles(*(str(data_dir / name) for name in ("ca.pem", "agent.key", "agent.pem")))
+        settings = AgentSettings((short_address(node),), servers, tls, str(data_dir))
+        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        authority, enrollment = enroll(node, invitation, private_key(Path(tls.key_file)))
+        if Path(tls.ca_file).exists() and Path(tls.ca_file).read_bytes() != authority:
+            (data_dir / "state.json").unlink(missing_ok=True)  # The fencing tokens of another group.
+        replace_file(Path(tls.ca_file), authority)
+        replace_file(Path(tls.cert_file), enrollment.certificate)
+        replace_file(file, tomlkit.dumps(msgspec.json.decode(msgspec.json.encode(settings))).encode(), 0o644)
+    hosts = [name for name in names_in(x509.load_pem_x509_certificate(enrollment.certificate)) if name != AGENT.uri]
+    started = start and file == settings_file({}) and has_unit(_UNIT)
+    if started:
+        systemctl(_UNIT, "enable")
+        systemctl(_UNIT, "restart")
+    lines = [
+        line(good("Wrote"), f" {file}, and a certificate for ", strong(", ".join(hosts)), "."),
+        line("The agent runs; `primacy status` on a node shows its servers.")
+        if started
+        else line(f"The agent is not running: `systemctl enable --now {_UNIT}` starts it."),
+    ]
+    show(output, lines, {"hosts": hosts, "config_file": str(file), "started": started})

@@ -1,0 +1,288 @@
+"""Serves the streams of agents: keeps their reports, sends them the directory, and passes actions to them."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final
+
+from cryptography import x509
+from primacy.recovery.v1 import agent_pb2 as pb
+from primacy.recovery.v1 import agent_pb2_grpc
+from primacy.recovery.v1.health_pb2 import AgentReport
+
+from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of
+from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.model.errors import HoldOver
+from services.recovery.node.node import RecoveryNode
+from services.shared.runtime.callers import current_caller
+from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
+from services.shared.runtime.clock import boottime_ns, utc_now
+from services.shared.runtime.identification import address_of, certified_names
+from services.shared.runtime.mapping import duration_to_proto, enum_mapping
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_SILENT_NS: Final = 2_500_000_000
+"""An agent reports every second. One that has missed two reports is not asked, and no longer waited for."""
+_FORGOTTEN_NS: Final = 24 * 3600 * 10**9
+_VALID: Final = timedelta(seconds=1.5)
+"""How long after it was sent an agent may begin an action. The lease, or the hold of the step, covers this time."""
+_FENCE_S: Final = 3.0
+_SEARCH_S: Final = 10.0
+"""Longest wait for the search in a binary log, whatever policy allows: the hold of the step must outlast it."""
+_POLL_S: Final = 0.1
+_LEAST_INTERVAL_S: Final = 0.01
+"""Between two messages of one agent, which must not keep a leader busy."""
+
+_gate_to_proto = enum_mapping(Gate, pb.Assignment.Gate.DESCRIPTOR)[0]
+
+
+@dataclass(eq=False)
+class _Stream:
+    """The connection of one agent.
+
+    Attributes:
+        name: Its caller; the same for all its streams.
+        hosts: The names and addresses at which its servers may be.
+        certificate: Its certificate, until that was renewed.
+        clock_ns: Its clock in the last report, which this node received at `received_ns` of its own.
+        outbox: The actions to send; None stands for a message without one.
+    """
+
+    name: str
+    hosts: Sequence[str]
+    certificate: x509.Certificate | None
+    is_open: bool = True
+    clock_ns: int = 0
+    received_ns: int = 0
+    outbox: asyncio.Queue[pb.ConnectResponse | None] = field(default_factory=asyncio.Queue)
+    results: dict[int, asyncio.Future[pb.AgentResult]] = field(default_factory=dict)
+
+    @property
+    def responds(self) -> bool:
+        return self.is_open and boottime_ns() - self.received_ns < _SILENT_NS
+
+    @property
+    def expire_ns(self) -> int:
+        """The end of a message that is sent now, on the agent's clock; the delay of its report makes that earlier."""
+        return self.clock_ns + boottime_ns() - self.received_ns + nanoseconds(_VALID)
+
+    def wake(self) -> None:
+        if self.outbox.empty():
+            self.outbox.put_nowait(None)
+
+
+@dataclass(frozen=True, slots=True)
+class _Host:
+    """The last report on a server; `since_s` is the monotonic time of the first one about its process."""
+
+    stream: _Stream
+    port: int
+    report: AgentReport
+    since_s: float
+
+
+class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
+    """The `Agents` of this node."""
+
+    def __init__(
+        self, node: Callable[[], RecoveryNode], nodes: Callable[[], Sequence[str]], certificate_file: Path | None
+    ) -> None:
+        """Create it; `nodes` returns the recovery services of the group, and the file is this node's certificate."""
+        self._node = node
+        self._nodes = nodes
+        self._keys = certificate_file and NodeKeys.of(certificate_file)
+        self._hosts: dict[InstanceKey, _Host] = {}
+        self._keys_of: defaultdict[str, dict[int, InstanceKey]] = defaultdict(dict)
+        """The servers of each agent, by port. A server that is known by its address stays so after its death."""
+        self._epochs: dict[str, int] = {}
+        self._publications = -1
+        self._action_ids = itertools.count(1)
+        self._streams: set[_Stream] = set()
+
+    # The stream.
+
+    async def Connect(self, requests: AsyncIterator[pb.ConnectRequest], context: Any) -> AsyncIterator[Any]:
+        hosts = sorted(certified_names(context) or [address_of(context.peer()).rpartition(":")[0].strip("[]")])
+        chain = b"".join(context.auth_context().get("x509_pem_cert", ()))
+        stream = _Stream(",".join(hosts), hosts, x509.load_pem_x509_certificate(chain) if chain else None)
+        log.info("recovery.agent_connected", extra={"caller": current_caller().name})
+        reader = asyncio.create_task(self._read(requests, stream))
+        self._streams.add(stream)
+        try:
+            while (action := await stream.outbox.get()) is not None or stream.is_open:
+                yield action or self._response(stream)
+            if reader.done():
+                reader.result()
+        finally:
+            stream.is_open = False
+            self._streams.discard(stream)
+            reader.cancel()
+
+    def end_streams(self) -> None:
+        for stream in self._streams:
+            stream.is_open = False
+            stream.wake()
+
+    def notice(self) -> None:
+        """Tell the agents of a cluster at once when its primary has changed: its virtual IP waits for that."""
+        state = self._node().state
+        if state.publications == self._publications or not self._hosts:
+            return
+        known, self._publications = self._epochs, state.publications
+        self._epochs = {cluster_id: primary.epoch for cluster_id, primary in state.primaries.items()}
+        for cluster_id, _ in self._epochs.items() - known.items():
+            for member in state.snapshot.members(cluster_id):
+                if member.key in self._hosts:
+                    self._hosts[member.key].stream.wake()
+
+    async def _read(self, requests: AsyncIterator[pb.ConnectRequest], stream: _Stream) -> None:
+        try:
+            async for request in requests:
+                stream.clock_ns, stream.received_ns = request.clock_ns, boottime_ns()
+                for port, report in request.servers.items():
+                    self._note(stream, port, report)
+                if (result := stream.results.pop(request.result.action_id, None)) is not None:
+                    result.set_result(request.result)
+                else:
+                    stream.wake()
+                    await asyncio.sleep(0 if stream.results else _LEAST_INTERVAL_S)
+        finally:
+            stream.is_open = False
+            stream.wake()
+
+    def _note(self, stream: _Stream, port: int, report: AgentReport) -> None:
+        snapshot, keys = self._node().state.snapshot, self._keys_of[stream.name]
+        servers = filter(None, (snapshot.at(InstanceKey.of(host, port)) for host in stream.hosts))
+        key = next((server.key for server in servers), keys.get(port))
+        if key is None or key not in snapshot.instances:
+            return
+        keys[port], last = key, self._hosts.get(key)
+        is_same = last is not None and last.report.process == report.process
+        if last is not None and last.report.running and not report.running:
+            log.warning("recovery.process_ended", extra={"instance": str(key), "server_process": report.process})
+        self._hosts[key] = _Host(stream, port, report, last.since_s if last and is_same else time.monotonic())
+
+    def _response(self, stream: _Stream) -> pb.ConnectResponse:
+        token = self._node().token
+        response = pb.ConnectResponse(
+            fencing_token=token or 0, expire_ns=stream.expire_ns, assignments=dict(self._assignments(stream))
+        )
+        if token is not None:
+            response.nodes.extend(self._nodes())
+            response.certificate = self._renewal(stream)
+        return response
+
+    def _assignments(self, stream: _Stream) -> Iterator[tuple[int, pb.Assignment]]:
+        state = self._node().state
+        if not state.ready or not state.leadership.leader:  # Its directory may be outdated.
+            return
+        for port, key in self._keys_of[stream.name].items():
+            server, host = state.snapshot.instances.get(key), self._hosts.get(key)
+            if server is not None and host is not None and (primary := state.primaries.get(server.cluster_id)):
+                is_primary = state.snapshot.known_as(primary.endpoint) == key
+                gate = _gate_to_proto(self._gate(server, host, is_primary=is_primary))
+                yield (
+                    port,
+                    pb.Assignment(cluster_id=primary.cluster_id, epoch=primary.epoch, is_primary=is_primary, gate=gate),
+                )
+
+    def _gate(self, server: Instance, host: _Host, *, is_primary: bool) -> Gate:
+        node = self._node()
+        if not node.policies.allows_changes(server.cluster_id, server.key):
+            return Gate.OPEN
+        records = (record.recovery for record in node.state.open_records())
+        return gate_of(
+            server,
+            timedelta(seconds=time.monotonic() - host.since_s) if host.report.running else None,
+            is_replaced=not is_primary and server.key in (node.state.former_primaries(server.cluster_id) or ()),
+            is_failing_over=any(record.failed == server.key and record.kind.begins_with_freeze for record in records),
+        )
+
+    def _renewal(self, stream: _Stream) -> bytes:
+        """Return a new certificate for an agent if one is due; at most one attempt per stream."""
+        certificate, now = stream.certificate, utc_now()
+        if not self._keys or certificate is None or not is_due_agent_certificate(certificate, now):
+            return b""
+        stream.certificate = None
+        try:
+            return self._keys.signer().renew_agent(certificate, now)
+        except (OSError, ValueError) as error:
+            log.error("certificate.not_renewed", extra={"file": str(self._keys.signer_key), "problem": str(error)})
+            return b""
+
+    # What recoveries and the verdict use.
+
+    def reports(self) -> dict[InstanceKey, AgentReport]:
+        known, oldest_ns = self._node().state.snapshot.instances, boottime_ns() - _FORGOTTEN_NS
+        self._hosts = {key: host for key, host in self._hosts.items() if key in known}
+        reports = {}
+        for key, host in self._hosts.items():
+            if host.stream.received_ns > oldest_ns:
+                host.report.silent = not host.stream.responds
+                reports[key] = host.report
+        return reports
+
+    def watches(self, server: InstanceKey) -> bool:
+        host = self._hosts.get(server)
+        return host is not None and host.stream.responds and bool(host.report.process)
+
+    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> str:
+        process = self._hosts[server].report.process if kill and server in self._hosts else ""
+        action = pb.AgentAction(fence=pb.AgentAction.Fence(process=process))
+        return (await self._request(server, action, guard, _FENCE_S)).outcome
+
+    async def open_gate(self, server: InstanceKey, guard: LeaseGuard) -> None:
+        if server in self._hosts and self._hosts[server].report.gate_closed:
+            await self._request(server, pb.AgentAction(open_gate=pb.AgentAction.OpenGate()), guard, _FENCE_S)
+
+    async def serve_log(
+        self, server: InstanceKey, replica: Instance, start: BinlogPosition, timeout: timedelta, guard: LeaseGuard
+    ) -> LogOffer:
+        serve = pb.AgentAction.ServeLog(
+            gtid_set=replica.executed_gtid_set,
+            log_file=start.file,
+            log_position=start.position,
+            server_id=replica.server_id,
+            timeout=duration_to_proto(timeout),
+        )
+        within_s = min(timeout.total_seconds(), _SEARCH_S)
+        result = await self._request(server, pb.AgentAction(serve_log=serve), guard, within_s)
+        return LogOffer(result.gtid_set, result.doubt, result.rebooted, result.port, result.password)
+
+    async def _request(
+        self, server: InstanceKey, action: pb.AgentAction, guard: LeaseGuard, within_s: float
+    ) -> pb.AgentResult:
+        if not self.watches(server):
+            raise AgentFailed("it does not respond")
+        try:
+            guard.check(nanoseconds(_VALID))
+        except HoldOver as over:
+            raise AgentFailed(f"it was not asked: {over}") from None
+        host, deadline_s = self._hosts[server], time.monotonic() + within_s
+        stream, action.port, action.action_id = host.stream, host.port, next(self._action_ids)
+        result = stream.results[action.action_id] = asyncio.Future[pb.AgentResult]()
+        stream.outbox.put_nowait(
+            pb.ConnectResponse(fencing_token=guard.token, expire_ns=stream.expire_ns, action=action)
+        )
+        try:
+            while not result.done() and stream.responds and time.monotonic() < deadline_s:
+                await asyncio.wait([result], timeout=_POLL_S)
+        finally:
+            stream.results.pop(action.action_id, None)
+        if not result.done():
+            raise AgentFailed(f"no result within {within_s:g} s" if stream.responds else "it has stopped responding")
+        if result.result().error:
+            raise AgentFailed(result.result().error)
+        return result.result()

@@ -1,0 +1,66 @@
+"""What the agents of database hosts are asked, and what they return. Pure. See `docs/how-to/agent.md`."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Final
+
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_FENCED_WITHIN: Final = timedelta(minutes=1)
+"""A former primary that is not read-only this long after its restart belongs to an operator, or the nodes do not pass
+its gate, as behind NAT."""
+
+
+class AgentFailed(Exception):
+    """An agent has refused an action or has not responded; the text is the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class LogOffer:
+    """The transactions that a replica lacks, and where it can fetch them; fields as in `AgentResult`."""
+
+    gtid_set: str
+    doubt: str = ""
+    rebooted: bool = False
+    port: int = 0
+    password: str = field(default="", repr=False)
+
+
+class Gate(enum.Enum):
+    """What happens to the packet filter in front of a server; as in `agent.proto`."""
+
+    OPEN = "open"
+    KEEP = "keep"
+    CLOSE = "close"
+
+
+def gate_of(server: Instance, running_for: timedelta | None, *, is_replaced: bool, is_failing_over: bool) -> Gate:
+    """Return the gate of a server: a replaced primary that may start writable admits only nodes, until they fence it.
+
+    Args:
+        running_for: Age of its process; None = it has ended.
+    """
+    may_write = is_replaced and (not server.read_only or server.takes_writes)
+    if may_write and running_for is None:
+        return Gate.CLOSE
+    is_unfenced = may_write and running_for is not None and running_for < _FENCED_WITHIN
+    return Gate.KEEP if is_failing_over or is_unfenced else Gate.OPEN
+
+
+def search_start(replica: Instance, primary: Instance) -> BinlogPosition | None:
+    """Return a place in the binary log of a primary before which a replica has everything; offset 0 = only its name."""
+    for channel in replica.channels:
+        is_same_server = channel.source == primary.key and channel.source_server_id == primary.server_id
+        if is_same_server and channel.executed_position is not None:
+            return channel.executed_position
+    return primary.binlog_position and BinlogPosition(primary.binlog_position.file, 0)
+
+
+def host_of(replica: Instance, primary: InstanceKey) -> str:
+    """Return the name or address at which a replica reaches the host of a primary."""
+    return next((channel.endpoint for channel in replica.channels if channel.source == primary), primary).host

@@ -1,0 +1,67 @@
+"""Lets a replica fetch the last transactions of a dead primary from its agent. Runs in a thread, under the lease."""
+
+from __future__ import annotations
+
+import time
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.commands import RescueCommand, StepResult
+from services.recovery.core.operations import StartRescue, StopReplica, Threads
+from services.recovery.core.positions import executed, missing, union, without
+from services.recovery.execute.applier import end_waiting_appliers
+from services.recovery.execute.steps import AnyWork, Work, thread_errors
+from services.shared.mysql.gtid import GtidSet, abbreviated
+from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.value import altered
+
+_WAIT_SLICE: Final = timedelta(milliseconds=100)
+
+
+def rescue(work: Work[RescueCommand]) -> StepResult:
+    """Start the temporary channel, and wait until the replica has executed the offer; only its GTIDs prove that."""
+    command, offer, before = work.command, work.command.offer, executed(work.instance)
+    assert offer is not None
+    assert before is not None
+    began_s, target = time.monotonic(), union(before, type(before).parse(offer.gtid_set))
+    *preparations, start = command.step.operations
+    assert isinstance(start, StartRescue)
+    if not work.session.dialect.mariadb:
+        end_waiting_appliers(work)  # One that waits for the rest of a transaction owns its GTID.
+    work.send_all(preparations)
+    state = work.read()
+    if executed(state) != before:  # MariaDB would apply a transaction a second time.
+        return work.failed("it has applied further transactions meanwhile", reading=state)
+    work.send_all((altered(start, port=offer.port),), password=offer.password)
+    while True:
+        work.guard.wait_on()
+        wait = work.session.dialect.wait_for_gtids(str(target), _WAIT_SLICE)
+        work.session.query(wait.sql(), within=timedelta(seconds=3))
+        channel, state = work.rescue_channel(), work.read()
+        left = without(target, executed(state))
+        if not left:
+            count, elapsed_s = missing(target, before).count(), time.monotonic() - began_s
+            return work.done(f"applied {count} transactions in {elapsed_s:.3f} s: {abbreviated(offer.gtid_set)}", state)
+        work.session.progress = f"still to apply: {abbreviated(str(left))}"
+        problem = _why_stuck(channel, left)
+        if problem or time.monotonic() - began_s >= command.timeout.total_seconds():
+            return work.failed(f"{problem or 'rescue_timeout has ended'}; {work.session.progress}", reading=state)
+
+
+def _why_stuck(channel: ReplicationChannel | None, left: GtidSet) -> str:
+    """Return the error of a channel, unless it only has lost the agent after it had received everything."""
+    if channel is None or channel.sql_errno or channel.sql_state is ThreadState.OFF:
+        return thread_errors(channel)
+    is_received = not missing(left, type(left).parse(channel.received_gtid_set))
+    return thread_errors(channel) if channel.io_errno and not is_received else ""
+
+
+def end_rescue(work: AnyWork) -> StepResult:
+    """Remove the temporary channel, and read the replica: it keeps the transactions that it has applied."""
+    channel = work.rescue_channel()
+    if channel is not None and not work.session.dialect.mariadb:
+        work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL),))
+        end_waiting_appliers(work, RESCUE_CHANNEL)
+    work.send_all(work.command.step.operations)
+    return work.done("its temporary channel was removed", work.read())

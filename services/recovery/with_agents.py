@@ -1,0 +1,66 @@
+"""The two steps in which the agent of a failed primary takes part: its fence, and the rescue of its binary log."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+
+from services.recovery.core.agents import AgentFailed, search_start
+from services.recovery.core.commands import FenceCommand, FenceResult, RescueCommand, RescueResult, StepResult
+from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.model.step import StepState
+from services.recovery.core.positions import executed, union
+from services.recovery.ports import Agents, Executor
+from services.shared.mysql.gtid import GtidFormatError
+
+
+async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: LeaseGuard, agents: Agents) -> StepResult:
+    """Return the result of a fence after the agent has done what SQL could not."""
+    server = command.instance
+    assert server is not None
+    responded = by_sql if isinstance(by_sql, FenceResult) else None
+    if by_sql.done and not (responded and responded.still_written and command.kills):
+        with suppress(AgentFailed):  # Replicas may need its transactions. The gate also opens by itself.
+            await agents.open_gate(server.key, guard)
+        return by_sql
+    if not command.by_agent:
+        return by_sql
+    # A server that refuses a login may be serving applications, unless it is known not to.
+    may_be_serving = responded and responded.refused and not server.stalled and command.recovery.terms is None
+    try:
+        outcome = await agents.fence(server.key, guard, kill=command.kills and not may_be_serving)
+    except AgentFailed as failure:
+        return replace(by_sql, error="; ".join(filter(None, (by_sql.error, f"its agent did not fence it: {failure}"))))
+    summary = f"fenced by its agent: {outcome}; after: {by_sql.error or by_sql.outcome}"
+    return StepResult(by_sql.number, StepState.DONE, summary, dead=by_sql.dead, gone=True)
+
+
+async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
+    """Ask the agent which transactions a replica lacks, and let the replica fetch them."""
+    assert command.instance is not None
+    began_s, number, primary = time.monotonic(), command.step.number, command.primary
+    replica = await executor.read(command.instance)
+    has, start = executed(replica), search_start(replica, primary)
+    if not replica.reading.last_check_valid or has is None or start is None:
+        error = replica.reading.error or "its position is not known"
+        return RescueResult(number, StepState.FAILED, error=error, reading=replica)
+    try:
+        offer = await agents.serve_log(primary.key, replica, start, command.timeout, guard)
+        logged = union(has, type(has).parse(offer.gtid_set))
+    except (AgentFailed, GtidFormatError) as failure:
+        return RescueResult(number, StepState.FAILED, error=f"the agent of {primary.key}: {failure}", reading=replica)
+    result = StepResult(
+        number, StepState.DONE, f"it has every transaction in the log of {primary.key}", reading=replica
+    )
+    if offer.gtid_set:
+        left = command.timeout - timedelta(seconds=time.monotonic() - began_s)
+        result = await executor.execute(replace(command, instance=replica, offer=offer, timeout=left), guard)
+    if offer.doubt:
+        state = StepState.FAILED if result.done else result.state
+        outcome = result.outcome if offer.gtid_set else ""
+        result = replace(
+            result, state=state, outcome=outcome, error="; ".join(filter(None, (offer.doubt, result.error)))
+        )
+    return RescueResult.of(result, offer, logged)

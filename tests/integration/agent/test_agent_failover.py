@@ -1,0 +1,300 @@
+"""Failovers with an agent: real servers, a suite of one node, and a real agent."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+
+import grpc
+import pymysql
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from services.agent.binary_log import with_checksum
+from services.shared.mysql.binlog import GTIDS, HEADER
+from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.registry.policy import LossRule
+from services.shared.runtime.nodes import Service
+from services.shared.topology.server import Flavor
+from tests.support.agent import Agent, agent_of, reports
+from tests.support.command_line import primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Fleet, Lab, LabInstance
+from tests.support.lab.replication import executed_gtids, has_applied, hold_rows, is_replicating
+from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite import Suite
+
+pytestmark = pytest.mark.timeout(240)
+FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
+
+
+@dataclass
+class World:
+    fleet: Fleet
+    suite: Suite
+    agent: Agent
+
+    @property
+    def primary(self) -> LabInstance:
+        return self.fleet["p"]
+
+    @property
+    def log_file(self) -> Path:
+        return max(self.primary.data.glob("binlog.0*"))
+
+    def logs(self) -> str:
+        return self.suite.node(1).processes[Service.RECOVERY].log[-5000:] + self.agent.log
+
+    async def leave_replicas_behind(self) -> None:
+        await self.fleet.caught_up()
+        for replica in self.fleet.replicas:
+            await replica.execute("STOP REPLICA IO_THREAD")
+
+    async def crash_unnoticed(self) -> None:
+        """Kill the primary while recovery waits; `resume` lets the failover begin."""
+        await self.command("setting", "set", "recoveries", "off", "--reason", "test")
+        self.primary.kill()
+        await self.primary.shutdown()
+
+    async def resume(self) -> None:
+        await self.command("setting", "set", "recoveries", "on", "--reason", "test")
+
+    async def command(self, *words: str) -> str:
+        done = await primacy(*words, environment={"PRIMACY_NODES": str(self.suite.node(1).node)})
+        assert not done.err, done
+        return done.out
+
+    async def failover(self) -> pb.Recovery:
+        async def ended() -> list[pb.Recovery]:
+            recoveries = await self.suite.node(1).recoveries()
+            return [one for one in recoveries if one.kind == pb.RECOVERY_KIND_DEAD_PRIMARY and one.HasField("end_time")]
+
+        return (await eventually(ended, within=40, retry_on=grpc.aio.AioRpcError, message=self.logs))[-1]
+
+    def successor(self, failover: pb.Recovery) -> LabInstance:
+        assert failover.epoch, failover
+        return next(server for server in self.fleet if server.endpoint == failover.successor)
+
+
+@contextlib.asynccontextmanager
+async def world_of(
+    lab: Lab, directory: Path, flavor: Flavor, options: Sequence[str] = (), version: str = ""
+) -> AsyncIterator[World]:
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, options=options, version=version)
+    account = fleet.credentials.replication
+    settings = {
+        "PRIMACY_RECOVERY_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_RECOVERY_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
+    }
+    async with Suite(fleet, directory, nodes=1, settings=settings) as suite:
+        await suite.settled(fleet)
+        async with agent_of(suite, directory / "agent", fleet.primary) as agent:
+            yield World(fleet, suite, agent)
+
+
+def steps(failover: pb.Recovery, kind: pb.StepKind.ValueType) -> list[pb.Step]:
+    return [step for step in failover.steps if step.kind == kind]
+
+
+async def channel_count(server: LabInstance) -> int:
+    return len(
+        await server.query("SHOW ALL SLAVES STATUS" if server.flavor is Flavor.MARIADB else "SHOW REPLICA STATUS")
+    )
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(flavor.values[0], marks=[*flavor.marks, pytest.mark.quick]) for flavor in FLAVORS]
+)
+async def test_the_candidate_gets_what_only_the_files_of_the_dead_primary_have(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        primary, is_mysql = world.primary, flavor is Flavor.MYSQL
+        await insert(primary, 1)
+        await world.suite.set_policy(loss_rule=LossRule.LOSSLESS)
+        assert "its agent fences it and rescues" in await world.command("status")
+        await world.leave_replicas_behind()
+        compress = "SET binlog_transaction_compression = ON"
+        await primary.execute(
+            "INSERT INTO app.writes (id) VALUES (2)",
+            "CREATE TABLE app.blobs (id INT PRIMARY KEY, content LONGBLOB)",
+            "CREATE TABLE app.copy (PRIMARY KEY (id)) SELECT id FROM app.writes",
+            "FLUSH LOCAL BINARY LOGS",
+            "INSERT INTO app.blobs VALUES (1, REPEAT('x', 9000000))",
+            "UPDATE app.blobs SET content = REPEAT('y', 9000000)",  # Longer than a packet.
+            *(
+                "XA START 'a'",
+                "INSERT INTO app.writes (id) VALUES (3)",
+                "XA END 'a'",
+                "XA PREPARE 'a'",
+                "XA COMMIT 'a'",
+            ),
+            compress if is_mysql else "SET GLOBAL log_bin_compress = ON, GLOBAL log_bin_compress_min_len = 10",
+            *("BEGIN", "INSERT INTO app.writes (id) VALUES (4)", "INSERT INTO app.writes (id) VALUES (5)", "COMMIT"),
+            "ALTER TABLE app.copy COMMENT 'compressed'",
+            "FLUSH LOCAL BINARY LOGS",
+            "SET binlog_format = STATEMENT",
+            "SET @id = 6",
+            "INSERT INTO app.writes (id) VALUES (@id)",
+            *("XA START 'b'", "INSERT INTO app.writes (id) VALUES (7)", "XA END 'b'", "XA PREPARE 'b'"),
+            timeout_s=30,
+        )
+        gtids = await executed_gtids(primary)
+        primary.kill()
+
+        failover = await world.failover()
+        successor = world.successor(failover)
+        assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE), (
+            failover
+        )
+        assert await executed_gtids(successor) == gtids
+        assert await channel_count(successor) == 0
+        await successor.execute("XA COMMIT 'b'")
+        assert await rows(successor) == [1, 2, 3, 4, 5, 6, 7]
+        assert await successor.query("SELECT id FROM app.blobs WHERE content = REPEAT('y', 9000000)")
+
+        await primary.shutdown()
+        await primary.start()
+        await eventually(lambda: is_replicating(primary), within=60, retry_on=pymysql.MySQLError, message=world.logs)
+        for server in world.fleet:
+            assert server is successor or await has_applied(server, await executed_gtids(successor), within=20)
+            assert await rows(server) == [1, 2, 3, 4, 5, 6, 7]
+
+        async def is_open() -> bool:
+            return not (await reports(world.suite))[0][primary.endpoint].gate_closed
+
+        await eventually(is_open, within=5)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.parametrize("cut", [1, 40])
+async def test_a_torn_transaction_is_left_out(lab: Lab, tmp_path: Path, flavor: Flavor, cut: int) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.leave_replicas_behind()
+        await insert(world.primary, 1)
+        await world.crash_unnoticed()
+        # The next transaction, as far as the server had written it.
+        log = world.log_file.read_bytes()
+        events, offset = [], 4
+        while offset < len(log):
+            events.append(log[offset : offset + HEADER.unpack_from(log, offset)[3]])
+            offset += len(events[-1])
+        torn = b""
+        for event in events[max(index for index, event in enumerate(events) if event[4] in GTIDS) :]:
+            end = (len(log) + len(torn) + len(event)).to_bytes(4, "little")
+            torn += with_checksum(event[:13] + end + event[17:-4].replace((1).to_bytes(8, "little"), bytes([9] * 8)))
+        world.log_file.write_bytes(log + torn[:-cut])
+        await world.resume()
+
+        failover = await world.failover()
+        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover
+        assert await rows(world.successor(failover)) == [1]
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_a_damaged_file_gives_what_precedes_the_damage_and_an_unknown_loss(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.leave_replicas_behind()
+        await insert(world.primary, 1)
+        await world.primary.execute("INSERT INTO app.writes VALUES (2, 'intact')")
+        await world.crash_unnoticed()
+        world.log_file.write_bytes(world.log_file.read_bytes().replace(b"intact", b"rotten"))
+        await world.resume()
+
+        failover = await world.failover()
+        assert failover.loss.state == pb.Loss.STATE_UNKNOWN
+        assert f"{world.log_file} is damaged at offset" in failover.loss.proof
+        assert await rows(world.successor(failover)) == [1]
+
+
+@pytest.mark.mysql
+async def test_an_encrypted_log_is_named_as_the_reason_of_the_loss(lab: Lab, tmp_path: Path) -> None:
+    options = ("--early-plugin-load=keyring_file.so", "--keyring-file-data=./keys", "--binlog-encryption=ON")
+    async with world_of(lab, tmp_path, Flavor.MYSQL, options, version="8.0") as world:
+        await world.leave_replicas_behind()
+        await insert(world.primary, 1)
+        world.primary.kill()
+
+        failover = await world.failover()
+        assert failover.loss.state == pb.Loss.STATE_UNKNOWN
+        assert "is encrypted" in failover.loss.proof
+        assert await rows(world.successor(failover)) == []
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_policy_ends_a_rescue_and_the_loss_names_the_rest(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.suite.set_policy(rescue_timeout=timedelta(seconds=2))
+        await world.leave_replicas_behind()
+        slow = f"INSERT INTO app.writes SELECT 2, SLEEP(IF(@@port = {world.primary.port}, 0, 4))"
+        await insert(world.primary, 1)
+        await world.primary.execute("SET binlog_format = STATEMENT", slow)
+        for number in range(3, 9):
+            await world.primary.execute("SET binlog_format = STATEMENT", slow.replace("2,", f"{number},", 1))
+        world.primary.kill()
+
+        failover = await world.failover()
+        successor = world.successor(failover)
+        assert "rescue_timeout has ended" in steps(failover, pb.STEP_KIND_RESCUE)[0].error
+        assert failover.loss.state == pb.Loss.STATE_BOUNDED or len(await rows(successor)) == 8, failover
+        assert parse_gtid_set(flavor, failover.loss.gtid_set).count() == 8 - len(await rows(successor))
+        assert await channel_count(successor) == 0
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_a_hung_primary_is_killed_which_counts_as_its_fence(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.suite.set_policy(fence_required=True, failure_timeout=timedelta(seconds=2))
+        await insert(world.primary, 1)
+        world.primary.stop()
+
+        failover = await world.failover()
+        assert "was killed; its port admits only nodes" in steps(failover, pb.STEP_KIND_FENCE)[0].outcome
+        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE
+        assert await rows(world.successor(failover)) == [1]
+        assert not world.primary.running
+
+
+@pytest.mark.mysql
+async def test_a_paused_agent_blocks_no_failover(lab: Lab, tmp_path: Path) -> None:
+    async with world_of(lab, tmp_path, Flavor.MYSQL) as world:
+        world.agent.signal(signal.SIGSTOP)  # Its last report is recent, so it is still asked.
+        world.primary.kill()
+
+        failover = await world.failover()
+        assert "its agent did not fence it" in steps(failover, pb.STEP_KIND_FENCE)[0].error
+        assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_UNKNOWN)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_the_next_leader_removes_the_channel_of_an_interrupted_rescue(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.leave_replicas_behind()
+        await insert(world.primary, 1)
+        await insert(world.primary, 2)
+        releases = [await hold_rows(replica) for replica in world.fleet.replicas]
+        world.primary.kill()
+
+        async def is_rescuing() -> bool:
+            return 2 in [await channel_count(replica) for replica in world.fleet.replicas]
+
+        await eventually(is_rescuing, within=30, message=world.logs)
+        recovery = world.suite.node(1).processes[Service.RECOVERY]
+        recovery.kill()
+        for release in releases:
+            release()
+        recovery.start()
+
+        failover = await world.failover()
+        successor = world.successor(failover)
+        assert await rows(successor) == [1, 2]
+        assert [await channel_count(replica) for replica in world.fleet.replicas if replica is not successor] == [1]
+        assert await channel_count(successor) == 0

@@ -1,0 +1,85 @@
+"""Agents on hosts of their own, with TLS: the virtual IP, the gate, and a frozen disk."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+
+import pytest
+
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor
+from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, Server, Sites, deploy
+from tests.support.sites.network import VIRTUAL_IPS
+from tests.support.sites.node import Api, NodeUnavailable
+from tests.support.sites.server import connect
+
+pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
+LAYOUT = Layout("agents", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_WRITABLE, virtual_ips=True)
+
+
+async def reaches(sites: Sites, address: str, server: Server) -> bool:
+    def host() -> str:
+        with connect(sites.direct.host, address, sites.credentials.app, 2) as session, session.cursor() as cursor:
+            cursor.execute("SELECT @@report_host AS host")
+            return str(cursor.fetchall()[0]["host"])
+
+    return await asyncio.to_thread(host) == server.host.address
+
+
+async def successor_of(sites: Sites, old: Server) -> Server:
+    async def other() -> list[Server]:
+        return [primary] if (primary := await sites.primary()) is not old else []
+
+    return (await eventually(other, within=60))[0]
+
+
+async def test_a_virtual_ip_follows_the_directory_and_a_gate_holds_a_restarted_primary() -> None:
+    async def all_reach(server: Server) -> None:
+        for address in VIRTUAL_IPS:
+            await eventually(lambda: reaches(sites, address, server), within=4, retry_on=SQL_ERRORS)  # noqa: B023
+
+    async with deploy(LAYOUT) as sites:
+        await sites.require(f"policy set {CLUSTER} --block-period 1s --stall-timeout 2s --fence --reason test")
+        await sites.run_agents(sites.servers)
+        first = await sites.primary()
+        await all_reach(first)
+        assert f"has {VIRTUAL_IPS[0]}" in (await sites.command("status")).out
+
+        # It stays without nodes, and through a restart of the agent.
+        for node in sites.nodes:
+            node.signal(signal.SIGSTOP)
+        first.agent.kill()
+        await all_reach(first)
+        first.agent.start()
+        await eventually(lambda: first.agent.log.count("agent.process_found") == 2, within=10)
+        await all_reach(first)
+        for node in sites.nodes:
+            node.signal(signal.SIGCONT)
+        await eventually(lambda: sites.call(Api.agents), within=30, retry_on=NodeUnavailable)
+        await eventually(lambda: first.agent.log.count("agent.connected") >= 6, within=30)
+
+        # A frozen disk: the agent kills the server.
+        with first.disk.frozen():
+            second = await successor_of(sites, first)
+            await all_reach(second)
+        assert "was killed" in first.agent.log
+        assert not {write.row for write in sites.ledger.writes} - await second.rows()
+
+        # It restarts writable while an application keeps connecting to it.
+        start_time = time.time()
+        await first.kill()
+        await first.start()
+        await eventually(lambda: first.sql("SELECT 1 FROM DUAL WHERE @@read_only"), within=30, retry_on=SQL_ERRORS)
+        assert [write for write in sites.ledger.since(start_time) if write.server == first.endpoint] == []
+
+        # Without an agent on its host, a candidate cannot get the address.
+        for server in sites.servers:
+            if server is not second:
+                server.agent.kill()
+
+        async def is_reported() -> bool:
+            return "would not move" in (await sites.command("status --output json")).out
+
+        await eventually(is_reported, within=40)
