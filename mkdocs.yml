@@ -36,6 +36,7 @@ nav:
           - how-to/install.md
           - how-to/configure.md
           - how-to/packages.md
+          - how-to/agent.md
           - how-to/kubernetes.md
           - how-to/migrating-from-orchestrator.md
           - how-to/security.md

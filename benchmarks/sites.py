@@ -116,7 +116,9 @@ async def _kill_ahead(sites: Sites, *, has_agents: bool) -> dict[str, float]:
             await replica.sql("STOP REPLICA IO_THREAD")
     await asyncio.sleep(_BEHIND_S)
     await primary.kill()
-    moved_time = has_agents and await asyncio.to_thread(first_connection_time, sites.direct.host, VIRTUAL_IPS[0], 60)
+    moved_time = 0.0
+    if has_agents:
+        moved_time = await asyncio.to_thread(first_connection_time, sites.direct.host, VIRTUAL_IPS[0], 60)
     await _await(sites, lambda: sites.ledger.writes[-1].server != primary.endpoint)
     await primary.start()
     await _await_protection(sites, accepts_loss=not has_agents)

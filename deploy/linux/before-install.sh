@@ -2,7 +2,9 @@
 # Python imports modules on demand, so a service that ran during an upgrade would mix two releases.
 set -e
 
-if [ -d /run/systemd/system ] && systemctl is-active --quiet primacy.target; then
-    touch /run/primacy.stopped-for-upgrade
-    systemctl stop primacy.target
-fi
+for unit in primacy.target primacy-agent.service; do
+    if [ -d /run/systemd/system ] && systemctl is-active --quiet $unit; then
+        echo $unit >>/run/primacy.stopped-for-upgrade
+        systemctl stop $unit
+    fi
+done

@@ -5,7 +5,7 @@ set -e
 case "$1" in remove | 0) ;; *) exit 0 ;; esac
 
 if [ -d /run/systemd/system ]; then
-    systemctl stop primacy.target 'primacy@*.service'
+    systemctl stop primacy.target 'primacy@*.service' primacy-agent.service
 fi
-systemctl --quiet disable primacy.target
-echo "/etc/primacy and /var/lib/primacy are kept."
+systemctl --quiet disable primacy.target primacy-agent.service
+echo "/etc/primacy, /var/lib/primacy and the directories of an agent are kept."

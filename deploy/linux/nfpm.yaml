@@ -17,6 +17,7 @@ contents:
   - {src: deploy/linux/primacy, dst: /usr/bin/primacy, file_info: {mode: 0o755}}
   - {src: deploy/systemd/primacy.target, dst: /usr/lib/systemd/system/primacy.target}
   - {src: deploy/systemd/primacy@.service, dst: /usr/lib/systemd/system/primacy@.service}
+  - {src: deploy/systemd/primacy-agent.service, dst: /usr/lib/systemd/system/primacy-agent.service}
   - {dst: /usr/lib/systemd/system/primacy@recovery.service.d, type: dir}
   - {src: deploy/systemd/recovery.conf, dst: /usr/lib/systemd/system/primacy@recovery.service.d/10-package.conf}
   - {src: deploy/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/primacy.conf}

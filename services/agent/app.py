@@ -166,7 +166,7 @@ class Agent:
             raise Refused(f"agent.toml has no server with port {action.port}")
         match action.WhichOneof("kind"):
             case "fence":
-                return server.fence(action.fence, self._nodes)
+                return await server.fence(action.fence, self._nodes)
             case "open_gate":
                 server.set_gate(pb.Assignment.GATE_OPEN, self._nodes)
                 return pb.AgentResult()

@@ -7,6 +7,7 @@ end of a file was never acknowledged, and the server's own crash recovery rolls 
 from __future__ import annotations
 
 import os
+import re
 import struct
 import time
 import zlib
@@ -26,6 +27,7 @@ _STANDALONE: Final = 0x01
 """Flag in a GTID of MariaDB: the transaction is one statement, without a commit."""
 _COMMITS: Final = frozenset({Kind.XID, Kind.XA_PREPARE, Kind.TRANSACTION_PAYLOAD})
 _AFTER_COMMITS: Final = GTIDS | {Kind.ROTATE, Kind.STOP, Kind.CHECKPOINT}
+_LONGEST_SEARCH: Final = 16 << 20
 _MOST_RUNS: Final = 200
 """Maximum number of intervals in a result. The transactions of a primary are consecutive."""
 
@@ -101,12 +103,22 @@ def _events(file: IO[bytes], path: Path, *, checksums: bool) -> Iterator[Event]:
         if size < HEADER.size or end not in (0, (offset + size) & 0xFFFFFFFF):
             raise Refused(f"{path} is damaged at offset {offset}")
         if offset + size > length:
+            if not end and _has_later_commit(file):
+                raise Refused(f"{path} is damaged at offset {offset}")
             return
         raw = header + file.read(size - HEADER.size)
         if checksums and kind != Kind.FORMAT_DESCRIPTION and with_checksum(raw[:-_CHECKSUM]) != raw:
             raise Refused(f"{path} is damaged at offset {offset}")
         yield Event(offset, kind, server_id, raw, raw[HEADER.size : -_CHECKSUM if checksums else None])
         offset += size
+
+
+def _has_later_commit(file: IO[bytes]) -> bool:
+    """Return whether the rest of a file has a GTID or a commit that names its own offset: then it is not torn here."""
+    offset, rest = file.tell(), file.read(_LONGEST_SEARCH)
+    starts = (match.start() for match in re.finditer(rb"(?s)(?=.{4}[\x10\xa2].{14})", rest))
+    headers = ((start, HEADER.unpack_from(rest, start)) for start in starts)
+    return any(end == (offset + start + size) & 0xFFFFFFFF for start, (_, _, _, size, end, _) in headers)
 
 
 def with_checksum(event: bytes) -> bytes:
@@ -172,6 +184,8 @@ def find_tail(paths: Sequence[Path], gtid_set: str, name: str, position: int, de
     newest: dict[str, int] = {}
     try:
         for file in files:
+            if not _contains(type(has).parse(",".join(filter(None, (gtid_set, tail.gtid_set)))), file.earlier):
+                raise Refused(f"the file before {file.path} lacks transactions")
             for gtid, begin, end in _transactions(file, start if file is first else len(MAGIC), deadline_s):
                 if isinstance(has, MariadbGtidSet):  # A position stands for all lower numbers of its domain.
                     if gtid.number <= newest.get(domain := gtid.origin.partition("-")[0], 0):

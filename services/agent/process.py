@@ -99,19 +99,27 @@ class Process(msgspec.Struct, frozen=True):
 
 
 def owner_of(inodes: Collection[int]) -> Process | None:
-    """Return the running process that has some listening sockets; None if there is none, or it may not be inspected.
+    """Return the running server that has some listening sockets; None if there is none, or it may not be inspected.
 
-    Processes with one thread do not count: a supervisor, or a child of the server, may have the socket too.
+    A server has the index of a log open, at a path that is the same for the agent. The death of anything else, such as
+    the proxy of a container, proves nothing.
+
+    Raises:
+        OSError: systemd has the sockets too (socket activation), so they outlive the server.
     """
-    links = {f"socket:[{inode}]" for inode in inodes}
-    for pid in sorted((int(name) for name in os.listdir("/proc") if name.isdecimal()), reverse=True):  # noqa: PTH208
+    links, owner = {f"socket:[{inode}]" for inode in inodes}, None
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdecimal()):  # noqa: PTH208
+        files: set[str] = set()
         with suppress(OSError, IndexError):
-            files = set(_open_files(pid)) if pid != 1 and len(_threads(pid)) > 1 else set()
-            if links <= files:
-                indexes = tuple(sorted(file for file in files if file.endswith(".index")))
+            files = set(_open_files(pid)) if pid == 1 or len(_threads(pid)) > 1 else files
+            indexes = tuple(sorted(file for file in files if file.endswith(".index"))) if links <= files else ()
+            if indexes and all(Path(index).samefile(f"/proc/{pid}/root{index}") for index in indexes):
                 data_dir = str(Path(f"/proc/{pid}/cwd").readlink())
-                process = Process(boot_id(), pid, int(_stat(pid, pid)[_START]), frozenset(inodes), data_dir, indexes)
-                return process if process.is_running() else None
+                owner = Process(boot_id(), pid, int(_stat(pid, pid)[_START]), frozenset(inodes), data_dir, indexes)
+        if owner is not None:
+            return owner if owner.is_running() else None
+        if pid == 1 and links & files:
+            raise OSError("socket activation is not supported")
     return None
 
 

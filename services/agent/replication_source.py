@@ -37,6 +37,7 @@ _CAPABILITIES: Final = 0x1 | 0x200 | 0x800 | 0x2000 | 0x8000 | 0x80000
 """Long password, protocol 4.1, TLS, transactions, secure connection, plugins."""
 _QUIT, _QUERY, _DUMP, _DUMP_GTID = 0x01, 0x03, 0x12, 0x1E
 _OK, _EOF = b"\0\0\0\x02\0\0\0", b"\xfe\0\0\x02\0"
+_WITHOUT_ACKNOWLEDGEMENT: Final = b"\xef\0"
 _ACCESS_DENIED, _UNKNOWN_VARIABLE, _FATAL = 1045, 1193, 1236
 _IN_USE, _ARTIFICIAL = 0x01, 0x20
 """Flags of events."""
@@ -48,6 +49,7 @@ class _Client:
 
     def __init__(self, connection: socket.socket) -> None:
         self.connection = connection
+        self.event_prefix = b"\0"
         self._sequence = 0
 
     def receive(self, longest: int) -> bytes:
@@ -158,8 +160,10 @@ class ReplicationSource:
             if server_id != self._server_id or not self._unserved.acquire(blocking=False):
                 return client.send_error(_FATAL, f"the agent serves its transactions once, to server {self._server_id}")
             for event in self._events():
-                client.send(b"\0" + event)
+                client.send(client.event_prefix + event)
         elif request[0] != _QUERY or request[1:5].upper() == b"SET ":
+            if request[0] == _QUERY and b"@rpl_semi_sync" in request:  # MariaDB requests it even if it is off.
+                client.event_prefix = b"\0" + _WITHOUT_ACKNOWLEDGEMENT
             client.send(_OK)
         elif row := self._row(request[1:].decode(errors="replace").lower()):
             client.send_row(*row)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import ssl
 import threading
@@ -39,6 +40,9 @@ _DRAIN_PAUSES_S: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4)
 _DISKS_S: Final = 2.0
 _ANNOUNCE_S: Final = 5.0
 """Interval at which virtual IPs are checked and announced again: a host that was cut off may have claimed them."""
+_CONFIRMED_S: Final = 2.5
+"""Without a newer assignment, virtual IPs stay as they are, and are not announced: they may have moved."""
+_SHUTDOWN_PAUSES_S: Final = (0.01, 0.04, 0.15, 0.3, 0.5)
 
 Addresses = Collection[IPv4Address | IPv6Address]
 
@@ -63,8 +67,8 @@ class Server:
         self._waits: set[tuple[int, str]] = set()
         self._stalled = False
         self._source: ReplicationSource | None = None
-        self._is_primary: bool | None = None
-        """None until a node has sent the newest epoch: virtual IPs then stay as they are."""
+        self._is_primary = False
+        self._confirmed_s = -math.inf
         self._role_changed = asyncio.Event()
         self._virtual_ips = [
             VirtualIp(address, settings.interface, self.port, AsyncIPRoute()) for address in settings.virtual_ips
@@ -117,7 +121,7 @@ class Server:
                 listeners = sockets.sockets_at(self.port, sockets.LISTENING)
                 process = owner_of([listener.inode for listener in listeners]) if listeners else None
                 if process is None and self._has_unknown(listeners):
-                    raise OSError("none that the agent may inspect has all listeners of the port")
+                    raise OSError("the port belongs to none that the agent may inspect, or that has a binary log")
                 pause_s = _SEARCH_S
                 if process is not None:
                     self._problems.pop("watch its process", None)
@@ -174,9 +178,13 @@ class Server:
     # The desired state.
 
     def assign(self, *, is_primary: bool) -> None:
-        if is_primary is not self._is_primary:
-            self._is_primary = is_primary
+        if is_primary is not self._is_primary or not self._is_confirmed:
             self._role_changed.set()
+        self._is_primary, self._confirmed_s = is_primary, time.monotonic()
+
+    @property
+    def _is_confirmed(self) -> bool:
+        return time.monotonic() - self._confirmed_s < _CONFIRMED_S
 
     def set_gate(self, wanted: pb.Assignment.Gate.ValueType, nodes: Addresses) -> None:
         was_closed = self._gate.is_closed
@@ -197,7 +205,7 @@ class Server:
                 was_held = virtual_ip.is_held
                 with self._attempt(f"manage {virtual_ip.address}"):
                     await virtual_ip.read()
-                    if self._is_primary is not None:
+                    if self._is_confirmed:
                         await (virtual_ip.hold() if self._is_primary else virtual_ip.release())
                 if virtual_ip.is_held != was_held:
                     log.info("agent.virtual_ip", extra={"address": str(virtual_ip.address), "held": not was_held})
@@ -207,20 +215,21 @@ class Server:
 
     # Actions.
 
-    def fence(self, action: pb.AgentAction.Fence, nodes: Addresses) -> pb.AgentResult:
+    async def fence(self, action: pb.AgentAction.Fence, nodes: Addresses) -> pb.AgentResult:
         """Make sure that the server acknowledges no more commits; raise `Refused` or `OSError`."""
         process = self._process
         kills = process is not None and str(process) == action.process and self._is_alive(process)
-        if not kills:
-            self._require_ended()
+        if kills and process is not None:
+            process.kill()
+        for pause_s in _SHUTDOWN_PAUSES_S:  # A normal shutdown closes its connections after its listener.
+            with suppress(Refused):
+                self._require_ended()
+                break
+            if not sockets.sockets_at(self.port, sockets.LISTENING):
+                await asyncio.sleep(pause_s)
+        process = self._require_ended()
         self.set_gate(pb.Assignment.GATE_CLOSE, nodes)
-        try:
-            if kills and process is not None:
-                process.kill()
-            process = self._require_ended()
-        except (Refused, OSError):
-            self.set_gate(pb.Assignment.GATE_OPEN, nodes)
-            raise
+        self._require_ended()  # A restart may have come before the gate.
         gate = "admits only nodes" if self._gate.is_closed else f"stays open ({self._problems['close the port']})"
         state = "was killed" if kills else "is shutting down" if self._is_alive(process) else "has ended"
         return pb.AgentResult(outcome=f"process {process.pid} {state}; its port {gate}")

@@ -5,8 +5,11 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
 from ipaddress import ip_address, ip_network
+from pathlib import Path
 from typing import Final
 
 from pyroute2 import AsyncIPRoute, NetlinkError
@@ -16,6 +19,7 @@ from services.agent.sockets import CONNECTED, reset, sockets_at
 _ETH_P_ARP, _ETH_P_IP, _ETHERNET, _ARP_REQUEST = 0x0806, 0x0800, 1, 1
 _BROADCAST: Final = b"\xff" * 6
 _NEIGHBOUR_ADVERTISEMENT, _OVERRIDE, _TARGET_LINK_ADDRESS = 136, 0x20, 2  # RFC 4861
+_CAPABILITIES: Final = 1 << 12 | 1 << 13
 _IFA_F_NODAD: Final = 0x02
 """Duplicate address detection takes a second, and fails while a host that was cut off still has the address."""
 
@@ -34,7 +38,9 @@ class VirtualIp:
     async def read(self) -> None:
         """Find its interface, and whether the host has the address: an operator or a restart may have changed that."""
         family, own, networks = socket.AF_INET if self.address.version == 4 else socket.AF_INET6, 0, []
-        async for entry in await self._kernel.addr("dump", family=family):
+        with _as_os_error():
+            entries = [entry async for entry in await self._kernel.addr("dump", family=family)]
+        for entry in entries:
             local = ip_address(entry.get("IFA_LOCAL") or entry.get("IFA_ADDRESS"))
             if local == self.address:
                 own = entry["index"]
@@ -46,6 +52,8 @@ class VirtualIp:
         )
         if not self._index:
             raise OSError(errno.ENODEV, "no interface is in its network; set `interface` in agent.toml")
+        if not _has_capabilities():
+            raise OSError(errno.EPERM, "the agent lacks CAP_NET_ADMIN or CAP_NET_RAW")
 
     async def hold(self) -> None:
         """Add the address unless the host has it, and announce it."""
@@ -66,13 +74,10 @@ class VirtualIp:
             self.is_held = False
 
     async def _change(self, command: str, already_done: int, **options: int) -> None:
-        try:
+        with _as_os_error(unless=already_done):
             await self._kernel.addr(
                 command, index=self._index, address=str(self.address), prefixlen=self.address.max_prefixlen, **options
             )
-        except NetlinkError as error:
-            if error.code != already_done:
-                raise OSError(error.code, error.args[-1]) from None
 
     def _announce(self) -> None:
         """Send a gratuitous ARP request or an unsolicited advertisement; without one, neighbours need half a minute."""
@@ -91,3 +96,18 @@ class VirtualIp:
             icmp.bind((str(self.address), 0, 0, self._index))
             advertisement = struct.pack("!B3xB3x", _NEIGHBOUR_ADVERTISEMENT, _OVERRIDE) + address
             icmp.sendto(advertisement + bytes([_TARGET_LINK_ADDRESS, 1]) + mac, ("ff02::1", 0, 0, self._index))
+
+
+@contextmanager
+def _as_os_error(unless: int = 0) -> Iterator[None]:
+    try:
+        yield
+    except NetlinkError as error:
+        if error.code != unless:
+            raise OSError(error.code, str(error.args[-1])) from None
+
+
+@cache
+def _has_capabilities() -> bool:
+    effective = int(Path("/proc/self/status").read_text().partition("CapEff:")[2].split()[0], 16)
+    return effective & _CAPABILITIES == _CAPABILITIES

@@ -20,7 +20,7 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of
 from services.recovery.core.lease import LeaseGuard, nanoseconds
-from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.errors import GivenUp, HoldOver
 from services.recovery.node.node import RecoveryNode
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
@@ -238,10 +238,11 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         host = self._hosts.get(server)
         return host is not None and host.stream.responds and bool(host.report.process)
 
-    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> str:
+    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> tuple[str, bool]:
         process = self._hosts[server].report.process if kill and server in self._hosts else ""
         action = pb.AgentAction(fence=pb.AgentAction.Fence(process=process))
-        return (await self._request(server, action, guard, _FENCE_S)).outcome
+        result = await self._request(server, action, guard, _FENCE_S)
+        return result.outcome, server in self._hosts and self._hosts[server].report.gate_closed
 
     async def open_gate(self, server: InstanceKey, guard: LeaseGuard) -> None:
         if server in self._hosts and self._hosts[server].report.gate_closed:
@@ -267,8 +268,9 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         if not self.watches(server):
             raise AgentFailed("it does not respond")
         try:
+            guard.wait_on()
             guard.check(nanoseconds(_VALID))
-        except HoldOver as over:
+        except (GivenUp, HoldOver) as over:
             raise AgentFailed(f"it was not asked: {over}") from None
         host, deadline_s = self._hosts[server], time.monotonic() + within_s
         stream, action.port, action.action_id = host.stream, host.port, next(self._action_ids)

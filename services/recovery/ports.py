@@ -218,8 +218,8 @@ class Agents(Protocol):
     def watches(self, server: InstanceKey) -> bool:
         """Return whether the agent of a server responds, and knows its process."""
 
-    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> str:
-        """Close the port of a server and confirm that its process has ended; return what was done."""
+    async def fence(self, server: InstanceKey, guard: LeaseGuard, *, kill: bool) -> tuple[str, bool]:
+        """Confirm that the process of a server has ended; return what was done, and whether its port is closed."""
 
     async def open_gate(self, server: InstanceKey, guard: LeaseGuard) -> None:
         """Open its port again, if it is closed."""

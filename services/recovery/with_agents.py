@@ -11,9 +11,10 @@ from services.recovery.core.agents import AgentFailed, search_start
 from services.recovery.core.commands import FenceCommand, FenceResult, RescueCommand, RescueResult, StepResult
 from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
-from services.recovery.core.positions import executed, union
+from services.recovery.core.positions import executed, has_own_transactions, union
 from services.recovery.ports import Agents, Executor
 from services.shared.mysql.gtid import GtidFormatError
+from services.shared.topology.server import Flavor
 
 
 async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: LeaseGuard, agents: Agents) -> StepResult:
@@ -30,9 +31,12 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
     # A server that refuses a login may be serving applications, unless it is known not to.
     may_be_serving = responded and responded.refused and not server.stalled and command.recovery.terms is None
     try:
-        outcome = await agents.fence(server.key, guard, kill=command.kills and not may_be_serving)
+        outcome, is_closed = await agents.fence(server.key, guard, kill=command.kills and not may_be_serving)
     except AgentFailed as failure:
         return replace(by_sql, error="; ".join(filter(None, (by_sql.error, f"its agent did not fence it: {failure}"))))
+    if not is_closed:  # A supervisor may restart it writable.
+        error = f"{by_sql.error or by_sql.outcome}; its agent did not fence it: {outcome}"
+        return StepResult(by_sql.number, StepState.FAILED, error=error, dead=by_sql.dead, gone=True)
     summary = f"fenced by its agent: {outcome}; after: {by_sql.error or by_sql.outcome}"
     return StepResult(by_sql.number, StepState.DONE, summary, dead=by_sql.dead, gone=True)
 
@@ -45,6 +49,9 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
     has, start = executed(replica), search_start(replica, primary)
     if not replica.reading.last_check_valid or has is None or start is None:
         error = replica.reading.error or "its position is not known"
+        return RescueResult(number, StepState.FAILED, error=error, reading=replica)
+    if replica.flavor is Flavor.MARIADB and has_own_transactions(replica, primary):
+        error = "its own transactions have sequence numbers that the primary may have used too"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     try:
         offer = await agents.serve_log(primary.key, replica, start, command.timeout, guard)

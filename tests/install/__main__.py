@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from tests.install.machine import Machine
 from tests.install.page import Command, commands_of
+from tests.support.agent import Agent
 from tests.support.certificates import Authority
 from tests.support.eventually import eventually
 from tests.support.lab import parse_topology
@@ -61,6 +62,11 @@ _HOOK_SETTING: Final = """
 name = "sandbox"
 exec = { argv = ["/usr/local/bin/hook"] }
 timeout = "120s"
+"""
+_LISTENER: Final = """
+import socket, threading
+index = open("/srv/binlog.index")
+threading.Thread(target=socket.create_server(("", 3306)).accept).start()
 """
 
 
@@ -162,6 +168,26 @@ async def _kill_primary(installation: Installation) -> None:
     await installation.healthy(installation.machines["db-b"])
 
 
+async def _add_agent(installation: Installation) -> None:
+    """Run the agent in its unit, beside a node. No server runs in these systems, so a program stands in for one."""
+    machine = installation.machines["db-c"]
+    (machine.root / "srv/listener.py").write_text(_LISTENER)
+    (machine.root / "srv/binlog.index").touch()
+    await machine.run("systemd-run --unit listener --uid nobody /opt/primacy/bin/python3 /srv/listener.py")
+    invitation = await installation.machines["db-a"].run("primacy invite --agent db-c")
+    await installation.enter(machine, invitation.splitlines()[-1].strip())
+
+    async def logged(event: str, count: int = 1) -> None:
+        await _until_success(machine, f"[ $(journalctl --unit primacy-agent | grep -c {event}) -ge {count} ]")
+
+    await logged("agent.connected", len(_NODES))  # The leader has named the other two nodes.
+    await logged("agent.process_found")
+    await machine.run("systemctl kill --signal KILL listener")
+    await logged("agent.process_ended")
+    journal = await machine.run("journalctl --unit primacy-agent --output cat")
+    assert "agent.problem" not in journal, journal
+
+
 async def _reboot(installation: Installation) -> None:
     machine = installation.machines["db-a"]
     installation.report(f"reboot of {machine}")
@@ -177,6 +203,7 @@ async def _upgrade(installation: Installation, package: Path) -> None:
     for machine, pids in zip(machines, old_pids, strict=True):
         new_pids = set((await machine.run(_SERVICE_PIDS)).split())
         assert len(new_pids - pids) == 5, f"not all services of {machine} were restarted"
+    await installation.machines["db-c"].run("systemctl is-active primacy-agent")
 
 
 async def _switch_over_with_hook(installation: Installation) -> None:
@@ -240,7 +267,17 @@ async def _empty_systems() -> AsyncIterator[Installation]:
             host = network.add_host(addresses[spec.name])
             disk = cleanup.enter_context(contextlib.closing(Disk(directory.path / spec.name / "disk")))
             run("cp", "--archive", template.data, disk.path / "data")
-            server = Server(spec, _LAYOUT, distribution, server_id, host, disk, credentials.root, certificates)
+            server = Server(
+                spec,
+                _LAYOUT,
+                distribution,
+                server_id,
+                host,
+                disk,
+                credentials.root,
+                certificates,
+                Agent(directory.path / spec.name / "agent", {}),
+            )
             cleanup.push_async_callback(server.kill)
             await server.start()
             await (server.replicate_from(servers[0], credentials.replication) if servers else server.promote())
@@ -287,6 +324,7 @@ async def _main(first: Path, second: Path) -> None:
         figures = await _install(installation, first)
         await _kill_primary(installation)
         figures["minutes to a tested failover and a healed cluster"] = f"{(time.monotonic() - start_s) / 60:.1f}"
+        await _add_agent(installation)
         await _reboot(installation)
         await _upgrade(installation, second)
         await _switch_over_with_hook(installation)

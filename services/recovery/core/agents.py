@@ -45,11 +45,12 @@ def gate_of(server: Instance, running_for: timedelta | None, *, is_replaced: boo
     Args:
         running_for: Age of its process; None = it has ended.
     """
-    may_write = is_replaced and (not server.read_only or server.takes_writes)
-    if may_write and running_for is None:
-        return Gate.CLOSE
-    is_unfenced = may_write and running_for is not None and running_for < _FENCED_WITHIN
-    return Gate.KEEP if is_failing_over or is_unfenced else Gate.OPEN
+    may_start_writable = is_replaced and not (server.read_only and server.sources)
+    if running_for is None:
+        return Gate.CLOSE if may_start_writable or is_failing_over else Gate.OPEN
+    is_fenced = server.reading.last_check_valid and server.read_only and not server.takes_writes
+    is_awaited = may_start_writable and not is_fenced and running_for < _FENCED_WITHIN
+    return Gate.KEEP if is_failing_over or is_awaited else Gate.OPEN
 
 
 def search_start(replica: Instance, primary: Instance) -> BinlogPosition | None:

@@ -56,7 +56,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-_BACKED_UP: Final = 3857
+BACKED_UP: Final = 3857
 """An applier cannot be stopped while a session holds `LOCK INSTANCE FOR BACKUP`."""
 _NO_KEY: Final = 2061
 """The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
@@ -131,7 +131,7 @@ def _repoint_by_gtid(
     try:
         work.send_all((stop, change, start))
     except StepFailed as failed:
-        if failed.refusal is None or failed.refusal.number != _BACKED_UP:
+        if failed.refusal is None or failed.refusal.number != BACKED_UP:
             raise
         _change_receiver(work, name, ChangeSource(replace(change.config, keep_position=True)))
 

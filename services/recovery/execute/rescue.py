@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import time
+from collections.abc import Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.commands import RescueCommand, StepResult
-from services.recovery.core.operations import StartRescue, StopReplica, Threads
+from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.operations import Operation, StartRescue, StopReplica, Threads
 from services.recovery.core.positions import executed, missing, union, without
 from services.recovery.execute.applier import end_waiting_appliers
-from services.recovery.execute.steps import AnyWork, Work, thread_errors
+from services.recovery.execute.commits import release_read_lock
+from services.recovery.execute.queries import applier_activity
+from services.recovery.execute.replicas import BACKED_UP
+from services.recovery.execute.steps import AnyWork, StepFailed, Work, end_application_sessions, thread_errors
+from services.recovery.execute.waiting import ProgressDeadline
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -29,11 +37,13 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
     assert isinstance(start, StartRescue)
     if not work.session.dialect.mariadb:
         end_waiting_appliers(work)  # One that waits for the rest of a transaction owns its GTID.
-    work.send_all(preparations)
+    release_read_lock(work)
+    _despite_backups(work, preparations)
     state = work.read()
     if executed(state) != before:  # MariaDB would apply a transaction a second time.
         return work.failed("it has applied further transactions meanwhile", reading=state)
     work.send_all((altered(start, port=offer.port),), password=offer.password)
+    progress = ProgressDeadline(math.inf, time.monotonic(), lasting=True)
     while True:
         work.guard.wait_on()
         wait = work.session.dialect.wait_for_gtids(str(target), _WAIT_SLICE)
@@ -44,6 +54,10 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
             count, elapsed_s = missing(target, before).count(), time.monotonic() - began_s
             return work.done(f"applied {count} transactions in {elapsed_s:.3f} s: {abbreviated(offer.gtid_set)}", state)
         work.session.progress = f"still to apply: {abbreviated(str(left))}"
+        progress.note(state.executed_gtid_set, time.monotonic(), busy=bool(applier_activity(work.session)))
+        if progress.stalls(time.monotonic()):  # As in a drain: a report may hold a lock that the applier needs.
+            with suppress(HoldOver):
+                end_application_sessions(work)
         problem = _why_stuck(channel, left)
         if problem or time.monotonic() - began_s >= command.timeout.total_seconds():
             return work.failed(f"{problem or 'rescue_timeout has ended'}; {work.session.progress}", reading=state)
@@ -59,9 +73,24 @@ def _why_stuck(channel: ReplicationChannel | None, left: GtidSet) -> str:
 
 def end_rescue(work: AnyWork) -> StepResult:
     """Remove the temporary channel, and read the replica: it keeps the transactions that it has applied."""
-    channel = work.rescue_channel()
-    if channel is not None and not work.session.dialect.mariadb:
-        work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL),))
-        end_waiting_appliers(work, RESCUE_CHANNEL)
-    work.send_all(work.command.step.operations)
+    try:
+        if work.rescue_channel() is not None and not work.session.dialect.mariadb:
+            work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL),))
+            end_waiting_appliers(work, RESCUE_CHANNEL)
+        _despite_backups(work, work.command.step.operations)
+    except StepFailed as failed:
+        if not applier_activity(work.session):
+            end_application_sessions(work)
+        return work.later(failed)
     return work.done("its temporary channel was removed", work.read())
+
+
+def _despite_backups(work: AnyWork, operations: Sequence[Operation]) -> None:
+    """Send operations that stop an applier; a backup that prevents this is ended, since no server is writable."""
+    try:
+        work.send_all(operations)
+    except StepFailed as failed:
+        if failed.refusal is None or failed.refusal.number != BACKED_UP:
+            raise
+        end_application_sessions(work)
+        work.send_all(operations)

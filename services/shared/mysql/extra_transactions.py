@@ -42,6 +42,23 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     return ",".join(pieces)
 
 
+def lost_own(server: Instance, primary: Instance) -> str:
+    """Return the transactions that a server wrote and has lost, in a crash or by a restore, and that the primary has.
+
+    A replica skips events with its own server ID, so it would replicate without an error and never get their rows.
+    """
+    has, upstream = _executed(server), _executed(primary)
+    if isinstance(has, MysqlGtidSet) and isinstance(upstream, MysqlGtidSet):
+        return str(upstream.only_uuids([server.server_uuid]) - has)
+    position = newest_by_server(server.executed_gtid_set) if server.mariadb_gtid_state else {}
+    reached = {domain: last for (domain, _), last in position.items()}
+    return ",".join(
+        f"{domain}-{writer}-{reached[domain] + 1}-{last}"
+        for (domain, writer), last in _newest_known(primary).items()
+        if writer == server.server_id and last > reached.get(domain, last)
+    )
+
+
 def written_as_replica(replica: Instance, primary: Instance) -> str:
     """Return the newest GTIDs that a MariaDB replica wrote itself while this server was the primary, by domain.
 

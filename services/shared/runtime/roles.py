@@ -254,8 +254,12 @@ class Roles:
 
     def role_of(self, names: Iterable[str]) -> Role:
         """Return the highest role that a caller with these names, each with its kind, has for all clusters."""
-        held = {grant.role for grant in self._held(names) if not grant.clusters}
-        return Role.REVOKED if Role.REVOKED in held else max(held, default=Role.VIEWER)
+        known = tuple(names)
+        held = {grant.role for grant in self._held(known) if not grant.clusters}
+        if Role.REVOKED in held:
+            return Role.REVOKED
+        # The certificate of an agent has the names of its host, which the file may list for a node there.
+        return Role.AGENT if Grant(Role.AGENT) in _carried(known) else max(held, default=Role.VIEWER)
 
     def clusters_of(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return patterns on the aliases of clusters that a caller with these names may change."""

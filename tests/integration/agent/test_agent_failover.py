@@ -298,3 +298,40 @@ async def test_the_next_leader_removes_the_channel_of_an_interrupted_rescue(
         assert await rows(successor) == [1, 2]
         assert [await channel_count(replica) for replica in world.fleet.replicas if replica is not successor] == [1]
         assert await channel_count(successor) == 0
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize("role", ["MASTER", "SLAVE"])
+async def test_a_commit_that_was_never_acknowledged_leaves_no_difference(lab: Lab, tmp_path: Path, role: str) -> None:
+    """MariaDB removes such a commit from its log if it restarts in the role of a replica."""
+    semi_sync = ("--rpl-semi-sync-slave-enabled=ON", "--rpl-semi-sync-master-wait-point=AFTER_SYNC")
+    async with world_of(lab, tmp_path, Flavor.MARIADB, semi_sync) as world:
+        primary = world.primary
+        await primary.execute(
+            "SET GLOBAL rpl_semi_sync_master_timeout = 600000, GLOBAL rpl_semi_sync_master_enabled = ON"
+        )
+        await insert(primary, 1)
+        await world.leave_replicas_behind()
+        with pytest.raises(pymysql.OperationalError):
+            await primary.execute("INSERT INTO app.writes (id) VALUES (2)", timeout_s=1)
+        primary.kill()
+
+        successor = world.successor(await world.failover())
+        await successor.execute("SET GLOBAL rpl_semi_sync_master_enabled = OFF")
+        await insert(successor, 3)
+        await primary.shutdown()
+        await primary.start(f"--init-rpl-role={role}")
+        if role == "SLAVE":
+
+            async def is_refused() -> bool:
+                done = await primacy(
+                    "rejoin", primary.endpoint, environment={"PRIMACY_NODES": str(world.suite.node(1).node)}
+                )
+                return "has lost its own" in done.out + done.err
+
+            await eventually(is_refused, within=40, message=world.logs)
+            assert await channel_count(primary) == 0
+            return
+        await eventually(lambda: is_replicating(primary), within=40, retry_on=pymysql.MySQLError, message=world.logs)
+        assert await has_applied(primary, await executed_gtids(successor), within=20)
+        assert await rows(primary) == await rows(successor)

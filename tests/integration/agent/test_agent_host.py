@@ -149,7 +149,7 @@ async def test_the_log_is_served_only_with_tls_the_password_and_the_server_id(la
         before = await executed_gtids(node.server)
         await insert(node.server, 1)
         await node.ask(**node.kill_action())
-        request = {"gtid_set": before, "server_id": 9, "timeout": Duration(seconds=20)}
+        request: dict[str, Any] = {"gtid_set": before, "server_id": 9, "timeout": Duration(seconds=20)}
         foreign = await node.ask(serve_log=pb.AgentAction.ServeLog(log_file="../../etc/passwd", **request))
         assert "no index file" in foreign.error
         offer = await node.ask(serve_log=pb.AgentAction.ServeLog(log_file="binlog.000001", log_position=7, **request))

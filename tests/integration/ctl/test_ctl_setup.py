@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import signal
 import ssl
 import subprocess
 from collections.abc import Iterator
@@ -18,15 +19,17 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from services.agent.settings import FILE_VARIABLE, read_settings
 from services.ctl.certificates import Authority
 from services.ctl.enrollment import enroll, signing_request
 from services.ctl.failure import CtlError
-from services.shared.runtime.certificates import NODE_LIFETIME, PrivateKey, names_in, new_key
+from services.shared.runtime.certificates import AGENT_LIFETIME, NODE_LIFETIME, PrivateKey, names_in, new_key, read_key
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
 from services.shared.runtime.nodes import NodeAddress, Service
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
+from tests.support.forked import ForkedProcess
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.lab import Lab
 
@@ -188,6 +191,33 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
         return "has revoked" in (await primacy("audit", environment=variables)).err
 
     await eventually(is_revoked, within=60)
+
+
+async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed(hosts: Hosts, tmp_path: Path) -> None:
+    host, directory = hosts.new("db-a"), tmp_path / "agent"
+    await host.init()
+    token, variables = await host.invite("--agent", "Mysql1,10.0.0.5"), {FILE_VARIABLE: str(directory / "agent.toml")}
+    join = ("agent", "join", str(host.address), "--token", token, "--data-dir", str(directory))
+    done = await primacy(*join, "--port", "3307", environment=variables)
+    assert "mysql1, 10.0.0.5" in done.out, done
+    assert (await primacy(*join, environment=variables)).code == 0
+    assert [server.port for server in read_settings(directory / "agent.toml").servers] == [3307]
+    assert not verify_strictly(directory / "ca.pem", directory / "agent.pem", "sslserver")
+    files = {"CERT": "agent.pem", "KEY": "agent.key", "CA": "ca.pem"}
+    as_agent = {f"PRIMACY_CTL_TLS_{kind}_FILE": str(directory / name) for kind, name in files.items()}
+    assert "has agent" in (await primacy("audit", environment={**as_agent, "PRIMACY_NODES": str(host.address)})).err
+
+    key, long_ago = read_key(directory / "agent.key").public_key(), utc_now() - AGENT_LIFETIME * 0.9
+    old = host.keys.signer().sign_agent(["mysql1", "10.0.0.5"], key, long_ago)
+    (directory / "agent.pem").write_bytes(old)
+    agent = ForkedProcess("services.agent", variables, directory)
+    try:
+        await eventually(lambda: (directory / "agent.pem").read_bytes() != old, within=30, message=host.logs)
+    finally:
+        agent.signal(signal.SIGKILL)
+        agent.wait(30)
+    renewed = x509.load_pem_x509_certificate((directory / "agent.pem").read_bytes())
+    assert (names_in(renewed), renewed.public_key()) == (("mysql1", "10.0.0.5", "primacy:role:agent"), key)
 
 
 @pytest.mark.parametrize("offered", ["own", "genuine", "both", "hidden"])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.faults.nemesis import Nemesis
-from tests.faults.plan import LAYOUTS, Action, Policy, draw, layout_of, series
+from tests.faults.plan import LAYOUTS, Action, Policy, draw, layout_of, series, with_agents
 
 SEEDS = range(200)
 
@@ -13,7 +13,7 @@ def test_seed_always_gives_the_same_round() -> None:
 
 
 def test_200_rounds_cover_every_action_policy_and_layout() -> None:
-    plans = list(map(draw, SEEDS))
+    plans = [with_agents(draw(seed)) for seed in SEEDS]
     assert {fault.action for plan in plans for fault in (*plan.background, plan.fault, *plan.overlaps)} == set(Action)
     assert {plan.policy for plan in plans} == set(Policy)
     assert set(map(layout_of, SEEDS)) == set(LAYOUTS)
@@ -28,4 +28,4 @@ def test_no_round_both_requires_and_forbids_a_failover() -> None:
 
 
 def test_consecutive_seeds_share_a_cluster() -> None:
-    assert [[plan.seed for plan in plans] for _, plans in series(range(8, 12))] == [[8, 9], [10, 11]]
+    assert [[plan.seed for plan in plans] for _, plans in series(range(8, 12), agents=False)] == [[8, 9], [10, 11]]

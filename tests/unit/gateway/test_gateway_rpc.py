@@ -83,7 +83,9 @@ async def gateway(
 
 
 def test_every_method_that_people_may_call_is_public() -> None:
-    public = {name for name, role in REQUIRED.items() if name.startswith("/primacy.") and role is not Role.NODE}
+    public = {
+        name for name, role in REQUIRED.items() if name.startswith("/primacy.") and role not in (Role.NODE, Role.AGENT)
+    }
     assert set(public_methods()) == public
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.safety.loss import FormerPrimaryHistory, classify_errant, is_same_classification
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import extra_of, lost_own
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, uuid
@@ -114,3 +114,13 @@ MARIADB = [
 def test_mariadb_is_compared_by_who_wrote(former: str, state: MariadbGtidState | None, expected: str | None) -> None:
     extra = extra_of(mariadb(former), mariadb("0-2-120", state))
     assert (None if extra is None else str(extra)) == expected
+
+
+def test_own_transactions_that_a_server_has_lost_are_named() -> None:
+    present = primary(executed_gtid_set=f"{gtids(100)},{gtids(7, of=2)}", reading=READ)
+    assert lost_own(primary(executed_gtid_set=gtids(95), reading=READ), present) == POSSIBLY
+    assert not lost_own(primary(reading=READ), present)
+
+    state = MariadbGtidState("0-1-100", "0-1-100,0-2-120")
+    assert lost_own(mariadb("0-1-95", MariadbGtidState("", "0-1-95")), mariadb("0-2-120", state)) == "0-1-96-100"
+    assert not lost_own(mariadb("0-1-100", MariadbGtidState("", "0-1-100")), mariadb("0-2-120", state))

@@ -30,9 +30,9 @@ def agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKe
         elif not holders and not own.silent:
             yield _unreachable("virtual-ip-missing", f"{primary} does not have {address}", primary)
         for server in filter(None, (primary, candidate)):
-            report = reports.get(server)
-            if report is None or report.silent or address not in report.virtual_ips:
-                evidence = f"{address} would not move: {server} has no responding agent with that address"
+            report = reports.get(server, AgentReport())
+            if report.silent or address not in report.virtual_ips or any(address in text for text in report.problems):
+                evidence = f"{address} would not move: {server} has no responding agent that can manage it"
                 yield not_ready("virtual-ip-unmanaged", evidence, _remedy(server), server)
 
 

@@ -52,8 +52,8 @@ _ROUNDS_PER_SERVER: Final = 3
 """A replica can fail to catch up, meet an objection, and then fail to be promoted."""
 FENCERS_HOLD: Final = timedelta(seconds=30)
 """The hold of a fence that may call an agent or fencing hooks."""
-_END_RESCUE_ATTEMPTS: Final = 3
-"""Each waits 8 s for the applier of the temporary channel to stop."""
+_END_RESCUE_ATTEMPTS: Final = 40
+"""Each waits 8 s for the applier of the temporary channel, which finishes its transaction before it stops."""
 
 
 @dataclass
@@ -101,7 +101,7 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         # 3. A primary that answered its fence has every transaction, and so have the files of one whose host lives.
         if plan is None and run.situation().fenced is not None:
             yield from _fetch_from_old_primary(run, setbacks)
-        elif plan is None and run.has_agent and run.situation().is_fenced_from_outside:
+        elif plan is None and run.has_agent and run.situation().primary_has_ended:
             yield from _rescue(run, setbacks)
 
         # 4. Choose, and state the loss. Policy may refuse it.
@@ -177,8 +177,10 @@ def _end_rescues(run: Run, setbacks: Setbacks) -> Procedure[None]:
         if not replicas:
             return
         for replica, result in zip(replicas, (yield Together(list(map(end_rescue_step, replicas)))), strict=True):
-            if not result.done and (result.dead or not attempts_left):
-                setbacks.excluded[replica.key] = f"its temporary channel was not removed: {result.error}"
+            if not result.done and (result.state is not StepState.SKIPPED or not attempts_left):
+                setbacks.excluded[replica.key] = (
+                    f"its temporary channel was not removed: {result.error or result.outcome}"
+                )
 
 
 def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:

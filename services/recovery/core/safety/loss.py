@@ -67,7 +67,9 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
 def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tuple[AcknowledgedTransactions, str]:
     """Return the transactions in the files of a primary that its agent has fenced, or why there may have been more."""
     doubt = offer.doubt and "its agent could not read its whole binary log"
-    if offer.rebooted and not flushes_each_commit(situation.primary):
+    if not situation.is_fenced:
+        doubt = "it was not fenced, and may acknowledge commits after a restart"
+    elif offer.rebooted and not flushes_each_commit(situation.primary):
         doubt = "its host has restarted, and it did not flush each commit"
     state = AcknowledgedState.UNKNOWN if doubt else AcknowledgedState.BOUNDED
     bound = AcknowledgedTransactions(state, str(rescue.logged), found_time=situation.now, process_ended=True)
