@@ -21,7 +21,14 @@ from services.discovery.core.rewinds import (
     select_log_head,
     truncated_log_end,
 )
-from services.discovery.core.statements import MANDATORY, further_statements, gap, remedy, statements_for
+from services.discovery.core.statements import (
+    MANDATORY,
+    further_statements,
+    gap,
+    remedy,
+    select_dynamic,
+    statements_for,
+)
 from services.discovery.ports import Clock
 from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
@@ -38,6 +45,7 @@ from services.shared.mysql.errors import (
     ServerUnreachable,
     StatementFailed,
 )
+from services.shared.mysql.read_only import read_only_of
 from services.shared.mysql.replication_status import ContactTimes
 from services.shared.mysql.results import Columns, LazyRows
 from services.shared.topology.instance import Instance
@@ -285,12 +293,14 @@ class Session:
         """Find the sessions of earlier probes that still run; raise `ServerTimeout` if this probe must not continue.
 
         The binary log status waits for a mutex that a commit holds while it writes. No timeout, disconnect or `KILL`
-        ends that wait. A primary is then read without it; a replica counts as failed, so that it is not promoted.
+        ends that wait. A primary is then read without it; a replica counts as failed, so that it is not promoted. The
+        role is read anew: a replica that was promoted since its last reading would otherwise never be read again.
         """
-        sessions = self._run(connection, {"commit_waits": select_sessions(dialect)}).get("commit_waits", ())
+        rows = self._run(connection, {"commit_waits": select_sessions(dialect), "dynamic": select_dynamic(dialect)})
+        sessions, (read_only, _) = rows.get("commit_waits", ()), read_only_of(rows["dynamic"][0])
         own = {int(session["Id"]) for session in active(sessions) if session["User"] == self._settings.user}
         self._hanging = sorted(own.intersection(self._hanging) - {self._connection_id})
-        is_replica = self._last.read_only and self._last.channels
+        is_replica = read_only and self._last.channels
         if len(self._hanging) >= (1 if is_replica else _MOST_HANGING):
             problem = f"an earlier probe still hangs in session {self._hanging[0]}: check the server's disk"
             raise ServerTimeout(str(self.key), 0, problem)

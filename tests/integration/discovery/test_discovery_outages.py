@@ -1,11 +1,21 @@
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from contextlib import closing
+from datetime import timedelta
 
+import pymysql
 import pytest
 
+from services.discovery.core.model import ProbeDepth, ProbeFailure
+from services.discovery.probe.session import Session
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.results import Columns
+from services.shared.runtime.clock import SteadyClock
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Discovery, Watch
@@ -183,3 +193,30 @@ async def test_later_replica_is_followed_but_no_program_that_an_account_register
         await r1.start()
         await eventually(lambda: known_are(discovery, set(fleet.endpoints)), within=10)
         assert hostile.connections == 0
+
+
+@pytest.mark.mariadb
+async def test_replica_that_was_promoted_unseen_is_read_although_a_probe_hangs_behind_its_commits(lab: Lab) -> None:
+    server = (await lab.deploy("p -> r1", flavor=Flavor.MARIADB))["r1"]
+    account = server.credentials.reader
+    settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=1))
+    with closing(Session(InstanceKey.parse(server.endpoint), settings, SteadyClock(), Columns())) as session:
+
+        async def read() -> Instance | ProbeFailure:
+            return (await asyncio.to_thread(session.read, ProbeDepth.FULL)).outcome
+
+        assert isinstance(await read(), Instance)
+        await server.execute(
+            "STOP SLAVE",
+            "RESET SLAVE ALL",
+            "SET GLOBAL read_only = OFF, GLOBAL rpl_semi_sync_master_wait_point = AFTER_SYNC",
+            "SET GLOBAL rpl_semi_sync_master_timeout = 600000, GLOBAL rpl_semi_sync_master_enabled = ON",
+        )
+        for row in (1, 2):  # The second commit keeps the binary log locked while it waits for the first.
+            with pytest.raises(pymysql.OperationalError):
+                await server.execute(f"INSERT INTO app.writes (id) VALUES ({row})", timeout_s=1)
+        assert isinstance(await read(), ProbeFailure)
+
+        promoted = await read()
+        assert isinstance(promoted, Instance), promoted
+        assert (promoted.read_only, promoted.channels) == (False, ())
