@@ -216,7 +216,7 @@ LAST_COMMIT: dict[str, tuple[list[Instance], dict[str, Any], bool]] = {
     "it waits, and cannot be sent": ([FROZEN, BEHIND], {}, False),
     "the primary can send it": ([mariadb_primary(reading=READ), BEHIND], {}, True),
     "a replica has it": ([FROZEN, BEHIND, mariadb_replica("b", 100)], {}, True),
-    "durability is not strict": ([FROZEN, BEHIND], {"policy": PlanningPolicy()}, True),
+    "durability is not strict": ([FROZEN, BEHIND], {"policy": PlanningPolicy(remembered=CONFIRMED)}, True),
     "a restarted replica may have lost it": ([FROZEN, replace(BEHIND, uptime=timedelta(seconds=1))], {}, True),
     "the fence has completed it": ([FROZEN, BEHIND], {"fence": FenceResult(1, StepState.DONE, reading=FROZEN)}, True),
     "MySQL shows only completed commits": ([STALLED, replica("a", 99)], {}, True),
