@@ -101,7 +101,7 @@ class Machine:
             *(loader, option, f"{libraries}:{programs}/usr/lib/x86_64-linux-gnu/systemd", program),
             *("--boot", f"--directory={self.root}", f"--machine={self.name}", "--register=no", "--keep-unit"),
             *(f"--network-namespace-path={self._host.namespace}", "--resolv-conf=off", "--link-journal=no"),
-            "--console=read-only",
+            *("--console=read-only", "--capability=CAP_NET_ADMIN"),  # As on a real host; the agent needs it.
         )
         self._cgroup.mkdir()
         self._power = subprocess.Popen(  # noqa: ASYNC220  Returns at once.
