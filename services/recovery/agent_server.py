@@ -53,15 +53,13 @@ class _Stream:
     """The connection of one agent.
 
     Attributes:
-        name: Its caller; the same for all its streams.
-        hosts: The names and addresses at which its servers may be.
+        hosts: The names and addresses at which its servers may be; the same for all streams of the agent.
         certificate: Its certificate, until that was renewed.
         clock_ns: Its clock in the last report, which this node received at `received_ns` of its own.
         outbox: The actions to send; None stands for a message without one.
     """
 
-    name: str
-    hosts: Sequence[str]
+    hosts: tuple[str, ...]
     certificate: x509.Certificate | None
     is_open: bool = True
     clock_ns: int = 0
@@ -104,7 +102,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         self._nodes = nodes
         self._keys = certificate_file and NodeKeys.of(certificate_file)
         self._hosts: dict[InstanceKey, _Host] = {}
-        self._keys_of: defaultdict[str, dict[int, InstanceKey]] = defaultdict(dict)
+        self._keys_of: defaultdict[tuple[str, ...], dict[int, InstanceKey]] = defaultdict(dict)
         """The servers of each agent, by port. A server that is known by its address stays so after its death."""
         self._epochs: dict[str, int] = {}
         self._publications = -1
@@ -116,7 +114,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     async def Connect(self, requests: AsyncIterator[pb.ConnectRequest], context: Any) -> AsyncIterator[Any]:
         hosts = sorted(certified_names(context) or [address_of(context.peer()).rpartition(":")[0].strip("[]")])
         chain = b"".join(context.auth_context().get("x509_pem_cert", ()))
-        stream = _Stream(",".join(hosts), hosts, x509.load_pem_x509_certificate(chain) if chain else None)
+        stream = _Stream(tuple(hosts), x509.load_pem_x509_certificate(chain) if chain else None)
         log.info("recovery.agent_connected", extra={"caller": current_caller().name})
         reader = asyncio.create_task(self._read(requests, stream))
         self._streams.add(stream)
@@ -163,7 +161,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             stream.wake()
 
     def _note(self, stream: _Stream, port: int, report: AgentReport) -> None:
-        snapshot, keys = self._node().state.snapshot, self._keys_of[stream.name]
+        snapshot, keys = self._node().state.snapshot, self._keys_of[stream.hosts]
         servers = filter(None, (snapshot.at(InstanceKey.of(host, port)) for host in stream.hosts))
         key = next((server.key for server in servers), keys.get(port))
         if key is None or key not in snapshot.instances:
@@ -188,7 +186,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         state = self._node().state
         if not state.ready or not state.leadership.leader:  # Its directory may be outdated.
             return
-        for port, key in self._keys_of[stream.name].items():
+        for port, key in self._keys_of[stream.hosts].items():
             server, host = state.snapshot.instances.get(key), self._hosts.get(key)
             if server is not None and host is not None and (primary := state.primaries.get(server.cluster_id)):
                 is_primary = state.snapshot.known_as(primary.endpoint) == key
@@ -285,6 +283,6 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             stream.results.pop(action.action_id, None)
         if not result.done():
             raise AgentFailed(f"no result within {within_s:g} s" if stream.responds else "it has stopped responding")
-        if result.result().error:
-            raise AgentFailed(result.result().error)
+        if error := result.result().error:
+            raise AgentFailed(error)
         return result.result()

@@ -195,9 +195,8 @@ def join(
             raise _store_in_the_way(files)
         else:
             if files.member_id and _has_target():
-                systemctl(
-                    _TARGET, "stop"
-                )  # With the new certificate, the services would create a store for the old id.
+                # With the new certificate, the services would create a store for the old id.
+                systemctl(_TARGET, "stop")
             files.create_directories()
             files.prepare_further(node, *enroll(inviter, invitation, private_key(files.keys.signer_key)))
             options.progress(f"Received a certificate, the configuration and the passwords from {inviter.host}.")

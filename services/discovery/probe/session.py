@@ -294,7 +294,7 @@ class Session:
 
         The binary log status waits for a mutex that a commit holds while it writes. No timeout, disconnect or `KILL`
         ends that wait. A primary is then read without it; a replica counts as failed, so that it is not promoted. The
-        role is read anew: a replica that was promoted since its last reading would otherwise never be read again.
+        role is queried each time: otherwise a replica that was promoted since its last reading would stay failed.
         """
         rows = self._run(connection, {"commit_waits": select_sessions(dialect), "dynamic": select_dynamic(dialect)})
         sessions, (read_only, _) = rows.get("commit_waits", ()), read_only_of(rows["dynamic"][0])

@@ -98,7 +98,7 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         yield from stop_other_writers(run, besides=plan.chosen if plan else None)
         require_single_writer(run, plan.chosen if plan else None)
 
-        # 3. A primary that answered its fence has every transaction, and so have the files of one whose host lives.
+        # 3. Fetch the last transactions from a primary that was fenced by SQL, or from the agent of an ended one.
         if plan is None and run.situation().fenced is not None:
             yield from _fetch_from_old_primary(run, setbacks)
         elif plan is None and run.has_agent and run.situation().primary_has_ended:
