@@ -133,6 +133,11 @@ class Step:
         """Return a server as it is after this step."""
         return apply_all(self.operations, instance)
 
+    @property
+    def end_time(self) -> datetime | None:
+        """None = it has not ended, or was not timed."""
+        return self.start_time + self.elapsed if self.start_time is not None and self.elapsed is not None else None
+
     def operations_of(self, kind: type[OperationT]) -> tuple[OperationT, ...]:
         return tuple(operation for operation in self.operations if isinstance(operation, kind))
 

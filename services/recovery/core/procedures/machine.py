@@ -556,7 +556,7 @@ class RecoveryMachine:
         is_settled = bool(fences) and fences[-1].state in (StepState.RUNNING, StepState.DONE)
         if former is None and is_settled and self.run.situation().is_fenced_from_outside:
             # Such a fence ends with a restart. Discovery's reading of a stalled server may be older than it.
-            seen_time, fenced_time = instance_of(snapshot, server.key).reading.last_seen_time, _end_time(fences[-1])
+            seen_time, fenced_time = instance_of(snapshot, server.key).reading.last_seen_time, fences[-1].end_time
             is_settled = seen_time is None or fenced_time is None or seen_time < fenced_time
         is_too_soon = server.key in self._late_fences and now < self._late_fences[server.key] + _FENCE_PAUSE
         if is_settled or is_too_soon or len(fences) >= _MOST_FENCES or not self._must_fence(server, fences):
@@ -593,10 +593,6 @@ def _discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:
         for channel in server.channels_in_use
         if step.discards_relay_log(server) and channel not in untouched
     ]
-
-
-def _end_time(step: Step) -> datetime | None:
-    return step.start_time + step.elapsed if step.start_time is not None and step.elapsed is not None else None
 
 
 def _ended(step: Step, result: StepResult, now: datetime) -> Step:

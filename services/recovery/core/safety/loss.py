@@ -147,12 +147,7 @@ def _may_have_ended_wait(step: Step, primary: InstanceKey, seen_time: datetime) 
     The lock-out of a stalled primary leaves the wait as it is.
     """
     is_interrupted = (step.kind, step.instance, step.state) == (StepKind.FENCE, primary, StepState.UNKNOWN)
-    if (
-        not is_interrupted
-        or step.start_time is None
-        or step.elapsed is None
-        or step.start_time + step.elapsed < seen_time
-    ):
+    if not is_interrupted or step.end_time is None or step.end_time < seen_time:
         return False
     return bool(step.operations_of(SetSemiSync)) and not step.operations_of(RefuseWriteTransactions)
 
