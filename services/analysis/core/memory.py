@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import WaitCause
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,12 +132,16 @@ class Memory:
         return max(timedelta(), min(sampled - since, age))
 
     def standstill(self, instance: Instance) -> timedelta | None:
-        """Return for how long a suspected position has not changed; None if it is not suspected or has changed."""
-        since = self._suspected.get(instance.key)
-        seen = _position_time(instance)
-        if since is None or seen is None or since.value != instance.binlog_position:
-            return None
-        return max(timedelta(), seen - since.time)
+        """Return for how long the position is known not to have changed; None if it is not suspected or has changed.
+
+        Commits that wait for a replica prove this too. On MariaDB they lock the log, so its position cannot be read.
+        """
+        since, seen = self._suspected.get(instance.key), _position_time(instance)
+        spans = [seen - since.time] if since and seen and since.value == instance.binlog_position else []
+        wait, seen = instance.commit_wait, instance.reading.last_seen_time
+        if wait is not None and wait.cause is WaitCause.SEMI_SYNC and seen is not None:
+            spans.append(seen - wait.begin_time)
+        return max(timedelta(), *spans) if spans else None
 
     def suspect_position(self, instance: Instance) -> None:
         """Start to track the position of the instance; the first-seen time is kept until the position changes."""
