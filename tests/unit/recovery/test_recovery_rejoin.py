@@ -91,6 +91,12 @@ def test_only_replica_is_rebuilt_after_the_command_that_the_refusal_names() -> N
     assert clone(broken, present(semi_sync=SemiSync(source_enabled=False))).refusal is None
 
 
+def test_replica_that_cannot_connect_does_not_release_the_commits_of_a_donor() -> None:
+    refused = replica("r", source=N, semi_sync=SemiSync(replica_status=True), io_state=ThreadState.CONNECTING)
+    waiting = present(semi_sync=SemiSync(source_enabled=True, source_status=True))
+    assert "no copy completes" in clone(former(), waiting, refused).refusal_reason
+
+
 def test_no_rebuild_while_equal_gtids_may_hide_other_rows() -> None:
     rewound = present(rewind=Rewind(NOW, gtids(9, of=9), reused=True))
     assert "a second time" in clone(former(), rewound).refusal_reason

@@ -13,6 +13,7 @@ from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.returned_server import Obstacle, why_not_attach
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -86,9 +87,12 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Ob
 
 
 def _acknowledging(primary: Instance, situation: Situation) -> list[InstanceKey]:
-    replicas = situation.snapshot.direct_replicas(primary.key)
+    """Return the replicas that acknowledge commits. MariaDB reports that status even while it cannot connect."""
     return [
-        replica.key for replica in replicas if replica.reading.last_check_valid and replica.semi_sync.replica_status
+        replica.key
+        for replica in situation.snapshot.direct_replicas(primary.key)
+        if replica.reading.last_check_valid and replica.semi_sync.replica_status
+        if any(channel.source == primary.key and channel.io_state is ThreadState.ON for channel in replica.channels)
     ]
 
 
