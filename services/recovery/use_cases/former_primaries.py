@@ -149,7 +149,7 @@ class FormerPrimaries:
             await self._recoveries.run(recovery)
 
     def _fence_replaced(self, primary: PublishedPrimary, successor: Instance) -> None:
-        """Fence a published primary that has started writable beside the server that an operator has promoted."""
+        """Fence a published primary that accepts writes after its restart, although an operator has replaced it."""
         restarted, executor = instance_of(self._state.snapshot, primary.endpoint), self._node.executor
 
         async def fence() -> None:
@@ -159,7 +159,7 @@ class FormerPrimaries:
             else:
                 self._manual.forget(primary.cluster_id)
 
-        if restarted.leads and not restarted.co_primary and self._may_fence(primary, restarted):
+        if restarted.takes_writes and not restarted.co_primary and self._is_fence_due(primary, restarted):
             self._recoveries.start(primary.cluster_id, fence)
 
     def _failover(self, primary: PublishedPrimary, description: str) -> Recovery:
@@ -226,9 +226,12 @@ class FormerPrimaries:
         return begun
 
     def _may_fence(self, primary: PublishedPrimary, instance: Instance) -> bool:
-        """Return whether a writable former primary should be fenced now; this limits the number of attempts."""
-        if not is_present(primary, self._state.snapshot, self._state.primaries):
-            return False
+        return is_present(primary, self._state.snapshot, self._state.primaries) and self._is_fence_due(
+            primary, instance
+        )
+
+    def _is_fence_due(self, primary: PublishedPrimary, instance: Instance) -> bool:
+        """Return whether a server that accepts writes should be fenced now; this limits the number of attempts."""
         records, read_time = tuple(self._state.records.values()), instance.reading.last_checked_time
         fenced = fenced_time(instance.key, records)
         if instance.takes_writes and fenced is not None and read_time is not None and read_time < fenced:

@@ -11,8 +11,8 @@ from primacy.recovery.v1 import recovery_pb2
 from tests.faults.campaign import run_rounds
 from tests.faults.plan import Action, Fault, Plan
 from tests.support.eventually import eventually
-from tests.support.lab import Account
-from tests.support.sites import Layout, SemiSync, Sites, deploy, subnet
+from tests.support.lab import Account, Flavor
+from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Sites, deploy, subnet
 from tests.support.sites.node import Api, NodeUnavailable
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
@@ -72,6 +72,43 @@ async def test_replica_promoted_by_hand_stays_the_only_writer() -> None:
         with contextlib.suppress(AssertionError):  # Starting no failover is correct too.
             await first_failover(sites)
         assert [await server.variable("read_only") for server in (promoted, sibling)] == ["0", "1"]
+
+
+@pytest.mark.mariadb
+async def test_privileged_clients_stop_writing_to_a_primary_that_restarts_beside_one_promoted_by_hand() -> None:
+    layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
+    async with deploy(layout) as sites:
+        primary, promoted, _ = sites.servers
+        await sites.require("setting set recoveries off --reason test")
+        await sites.require(f"policy set {CLUSTER} --loss lossless --reason test")  # It prevents the adoption.
+        await primary.kill()
+
+        async def is_dead() -> bool:
+            return "dead-primary" in (await sites.command("blockers")).out
+
+        await eventually(is_dead, within=20)
+        await promoted.promote()
+        await sites.require(f"discover {promoted}")
+        await sites.require("setting set recoveries on --reason test")
+        await primary.start()
+
+        async def is_fenced() -> bool:
+            return bool(await primary.sql("SELECT 1 FROM DUAL WHERE @@GLOBAL.tx_read_only"))
+
+        await eventually(is_fenced, within=15, retry_on=SQL_ERRORS)
+        assert await promoted.variable("read_only") == "0"
+
+
+@pytest.mark.mariadb
+async def test_commits_that_wait_for_refused_replicas_are_critical_although_the_log_cannot_be_read() -> None:
+    async with deploy(Layout("strict", flavor=Flavor.MARIADB, semi_sync=SemiSync.NO_TIMEOUT)) as sites:
+        for replica in sites.servers[1:]:
+            await replica.sql("STOP SLAVE", "CHANGE MASTER TO MASTER_PASSWORD = 'outdated'", "START SLAVE")
+
+        async def is_critical() -> bool:
+            return (await sites.command("status")).out.startswith("CRITICAL")
+
+        await eventually(is_critical, within=35)
 
 
 async def test_failover_works_after_the_password_of_recovery_was_rotated() -> None:
