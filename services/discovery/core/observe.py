@@ -21,8 +21,8 @@ from services.shared.mysql.replication_status import (
     reported_span,
     with_failed_workers,
     with_heartbeats,
-    with_mariadb_settings,
     with_mysql_settings,
+    with_status_settings,
 )
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -359,7 +359,7 @@ def _with_settings(
     channels: tuple[ReplicationChannel, ...], rows: ProbeRows, flavor: Flavor
 ) -> tuple[ReplicationChannel, ...]:
     if flavor is Flavor.MARIADB:
-        return with_mariadb_settings(channels, rows.replication or ())
+        return with_status_settings(channels, rows.replication or ())
     return with_mysql_settings(channels, rows.connections or (), rows.appliers or (), rows.filters or ())
 
 

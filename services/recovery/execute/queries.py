@@ -38,8 +38,8 @@ from services.shared.mysql.replication_status import (
     channels_from_rows,
     reported_span,
     select_filters,
-    with_mariadb_settings,
     with_mysql_settings,
+    with_status_settings,
 )
 from services.shared.mysql.results import Row
 from services.shared.runtime.clock import utc_now
@@ -97,7 +97,7 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
         read_only=read_only,
         super_read_only=super_read_only,
         tx_read_only=tx_read_only_of(row),
-        channels=_as_known(known, with_mariadb_settings(channels_from_rows(channels), channels)),
+        channels=with_status_settings(_as_known(known, channels_from_rows(channels)), channels),
         channels_left_over=known.channels_left_over and read_only is False,
         uptime=reported_span(int(uptime[0]["Value"])) if uptime else None,
         mariadb_gtid_state=MariadbGtidState(str(row["replica_position"] or ""), str(row["binlog_state"] or ""))
@@ -148,7 +148,7 @@ def _as_known(known: Instance, channels: tuple[ReplicationChannel, ...]) -> tupl
 
 def _filled(channel: ReplicationChannel, before: ReplicationChannel) -> ReplicationChannel:
     period = before.heartbeat_period if channel.heartbeat_period is None else channel.heartbeat_period
-    return replace(channel, heartbeat_period=period, settings=channel.settings or before.settings)
+    return replace(channel, heartbeat_period=period, settings=before.settings)
 
 
 _TRUE: Final = ("ON", "1")

@@ -279,13 +279,13 @@ def with_mysql_settings(
     )
 
 
-def with_mariadb_settings(
-    channels: Iterable[ReplicationChannel], rows: Iterable[Row]
-) -> tuple[ReplicationChannel, ...]:
-    """Return MariaDB's channels with the settings from their rows of `SHOW ALL SLAVES STATUS`."""
-    by_name = {str(row.get("Connection_name") or ""): row for row in rows}
+def with_status_settings(channels: Iterable[ReplicationChannel], rows: Iterable[Row]) -> tuple[ReplicationChannel, ...]:
+    """Return channels with the settings in their status: all of MariaDB's, and some of MySQL's. The others stay."""
+    by_name = {str(row.get("Connection_name") or row.get("Channel_Name") or ""): row for row in rows}
     return tuple(
-        replace(channel, settings=_mariadb_settings(by_name[channel.name])) if channel.name in by_name else channel
+        replace(channel, settings=_status_settings(channel.settings or ChannelSettings(), by_name[channel.name]))
+        if channel.name in by_name
+        else channel
         for channel in channels
     )
 
@@ -366,15 +366,16 @@ def _rules(kind: str, text: str) -> tuple[str, ...]:
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
-def _mariadb_settings(row: Row) -> ChannelSettings:
-    columns = {name.lower(): value for name, value in row.items()}
+def _status_settings(known: ChannelSettings, row: Row) -> ChannelSettings:
+    columns = {name.lower().replace("source_", "master_"): value for name, value in row.items()}
     filters = ReplicationFilters(
         **_filter_lists(row),
         do_domain_ids=_ids(columns.get("replicate_do_domain_ids")),
         ignore_domain_ids=_ids(columns.get("replicate_ignore_domain_ids")),
         ignore_server_ids=_ids(columns.get("replicate_ignore_server_ids")),
     )
-    tls = TlsProfile(
+    tls = replace(
+        known.tls_profile or TlsProfile(),
         ca_file=_text(columns.get("master_ssl_ca_file")),
         ca_path=_text(columns.get("master_ssl_ca_path")),
         certificate_file=_text(columns.get("master_ssl_cert")),
@@ -384,7 +385,8 @@ def _mariadb_settings(row: Row) -> ChannelSettings:
         crl_path=_text(columns.get("master_ssl_crlpath")),
         verify_server_certificate=bool(_switch(columns.get("master_ssl_verify_server_cert"))),
     )
-    return ChannelSettings(
+    return replace(
+        known,
         user=_text(columns.get("master_user")),
         connect_retry=_seconds(columns.get("connect_retry")),
         tls_profile=tls,

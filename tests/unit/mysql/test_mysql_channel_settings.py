@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -7,7 +8,7 @@ import pytest
 
 from services.shared.mysql.change_source import ChannelConfig, change_source
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.replication_status import with_mariadb_settings, with_mysql_settings
+from services.shared.mysql.replication_status import with_mysql_settings, with_status_settings
 from services.shared.topology.channel import (
     BinlogPosition,
     ChannelSettings,
@@ -115,7 +116,7 @@ def test_mariadb_channel_is_read_from_its_status() -> None:
         "Replicate_Do_Domain_Ids": "0, 1",
         "Parallel_Mode": "optimistic",
     }
-    (channel,) = with_mariadb_settings([CHANNEL], [row])
+    (channel,) = with_status_settings([CHANNEL], [row])
     assert channel.settings is not None
     assert channel.settings.filters == ReplicationFilters(
         ignore_tables=("app.a",), ignore_server_ids=(7, 8), do_domain_ids=(0, 1)
@@ -179,3 +180,12 @@ def test_setting_that_cannot_be_written_is_refused(path: str) -> None:
 def test_account_that_is_none_is_refused() -> None:
     with pytest.raises(ValueError, match="not an account"):
         change_source(MYSQL, ChannelConfig(SOURCE, settings=ChannelSettings(privilege_checks_user="a; DROP USER b")))
+
+
+def test_status_of_mysql_keeps_the_settings_that_it_does_not_show() -> None:
+    known = ChannelSettings(privilege_checks_user="'applier'@'%'", tls_profile=TlsProfile(versions="TLSv1.3"))
+    row = {"Channel_Name": "east", "Source_User": "repl", "Source_SSL_CA_File": "ca.pem"}
+    (channel,) = with_status_settings([replace(CHANNEL, name="east", settings=known)], [row])
+    assert channel.settings == replace(
+        known, user="repl", tls_profile=TlsProfile(ca_file="ca.pem", versions="TLSv1.3"), filters=ReplicationFilters()
+    )
