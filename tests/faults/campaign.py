@@ -100,7 +100,8 @@ async def _run_faults(sites: Sites, checker: Checker) -> bool:
         problem = await checker.persists(checker.why_not_healthy, 0, judged=False)
         outcome.note(problem or "healthy")
         healthy = not problem
-        failover_required = healthy and plan.requires_failover
+        neighbours = [server for server in sites.servers if server.site == checker.first_primary.site]
+        failover_required = healthy and plan.requires_failover and not plan.may_hide_loss(len(neighbours))
         if failover_required and plan.fault.action is Action.KILL:
             await checker.record_announcement()
         if not await nemesis.inject(plan.fault):

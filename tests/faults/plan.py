@@ -169,6 +169,11 @@ class Plan:
             silent and self.policy is not Policy.ALL_OBSERVERS
         )
 
+    def may_hide_loss(self, servers_in_site: int) -> bool:
+        """Return whether policy may refuse the failover: a replica in the same site may have acknowledged commits."""
+        limits_loss = self.policy in (Policy.LOSSLESS, Policy.BOUNDED, Policy.FENCE)
+        return limits_loss and self.fault.action is Action.CUT_SITE and servers_in_site > 1
+
     @property
     def forbids_failover(self) -> bool:
         """Whether nothing in the round justifies an automatic promotion."""
