@@ -125,7 +125,7 @@ class Agent:
             if port in self._servers and assignment.epoch >= facts.epochs.get(assignment.cluster_id, 0):
                 facts.epochs[assignment.cluster_id] = assignment.epoch
                 if boottime_ns() <= response.expire_ns or not assignment.is_primary:
-                    self._servers[port].assign(is_primary=assignment.is_primary)
+                    self._servers[port].assign(assignment)
                 if is_current:
                     self._servers[port].set_gate(assignment.gate, self._nodes)
         if is_current and response.nodes and tuple(response.nodes) != facts.nodes:

@@ -26,7 +26,9 @@ _SIGKILL: Final = 1 << signal.SIGKILL - 1
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _PIDFD_THREAD = 424, 434, os.O_EXCL
 """System calls that portable builds of Python lack."""
 _POLL_MS: Final = 25
-"""No thread ends before a core dump is written, and Linux before 6.9 has no pidfd of a thread."""
+"""Linux before 6.9 has no pidfd of a thread. This interval costs half a percent of a core."""
+_CORE_DUMP_POLL_MS: Final = 100
+"""With pidfds, polling is needed only for a core dump: no thread ends before that is written."""
 _WATCHED_THREADS: Final = 2
 """The last thread to end frees the memory first."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -67,15 +69,17 @@ class Process(msgspec.Struct, frozen=True):
 
     def wait(self) -> None:
         """Block while it is running."""
-        threads = select.poll()
+        threads, watched_count = select.poll(), 0
         with ExitStack() as descriptors:
             for thread in [thread for thread in _threads(self.pid) if thread != self.pid][:_WATCHED_THREADS]:
                 with suppress(OSError):
                     threads.register(descriptor := _call(_PIDFD_OPEN, thread, _PIDFD_THREAD), select.POLLIN)
                     descriptors.callback(os.close, descriptor)
+                    watched_count += 1
             while self.is_running():
-                for descriptor, _ in threads.poll(_POLL_MS):
+                for descriptor, _ in threads.poll(_CORE_DUMP_POLL_MS if watched_count else _POLL_MS):
                     threads.unregister(descriptor)
+                    watched_count -= 1
 
     def kill(self) -> None:
         """Send SIGKILL, or raise `OSError`. Never SIGTERM: a normal shutdown of MySQL acknowledges waiting commits."""

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 import os
+import socket
 import ssl
 import threading
 import time
@@ -43,6 +44,9 @@ _ANNOUNCE_S: Final = 5.0
 _CONFIRMED_S: Final = 2.5
 """Without a newer assignment, virtual IPs stay as they are, and are not announced: they may have moved."""
 _SHUTDOWN_PAUSES_S: Final = (0.01, 0.04, 0.15, 0.3, 0.5)
+_RESCUE_CHECK_S, _CONNECT_S = 30.0, 4.0
+"""Interval of the checks that a rescue would work, and the time for a connection, in which SYN is sent three times."""
+_LOAD, _REACH = "load the certificate for a rescue", "reach the rescue port of its primary"
 
 Addresses = Collection[IPv4Address | IPv6Address]
 
@@ -61,12 +65,13 @@ class Server:
         self._changed = changed
         self._loop = asyncio.get_running_loop()
         self._gate = Gate(self.port)
-        self._running = False
         self._problems: dict[str, str] = {}
         self._free_percent: dict[str, int] = {}
         self._waits: set[tuple[int, str]] = set()
         self._stalled = False
         self._source: ReplicationSource | None = None
+        self._rescue_source: tuple[str, int] | None = None
+        self._rescue_source_changed = threading.Event()
         self._is_primary = False
         self._confirmed_s = -math.inf
         self._role_changed = asyncio.Event()
@@ -78,15 +83,22 @@ class Server:
     def _process(self) -> Process | None:
         return self._memory.facts.processes.get(self.port)
 
+    @property
+    def _is_running(self) -> bool:
+        return self._process is not None and self._is_alive(self._process)
+
     def report(self) -> AgentReport:
         return AgentReport(
             process=str(self._process or ""),
-            running=self._running,
+            running=self._is_running,
             gate_closed=self._gate.is_closed,
             free_percent=self._free_percent,
             stalled=self._stalled,
             virtual_ips={str(virtual_ip.address): virtual_ip.is_held for virtual_ip in self._virtual_ips},
             problems=[f"cannot {task}: {problem}" for task, problem in sorted(self._problems.copy().items())],
+            rescue_port=self._settings.rescue_listener,
+            has_rescue_certificate=bool(self._settings.rescue_cert_file) and _LOAD not in self._problems,
+            rescue_blocked=_REACH in self._problems,
         )
 
     async def run(self) -> None:
@@ -95,7 +107,7 @@ class Server:
             sockets.check_reset()
         with self._attempt("close the port"):
             self._gate.check()
-        for watch in (self._watch_process, self._watch_disks):  # Either may block for ever.
+        for watch in (self._watch_process, self._watch_disks, self._check_rescues):  # Each may block for ever.
             threading.Thread(target=watch, daemon=True).start()
         await self._keep_virtual_ips()
 
@@ -144,7 +156,7 @@ class Server:
             log.info("agent.process_found", extra=facts)
         else:
             log.warning("agent.process_ended", extra=facts)
-        self._memory.facts.processes[self.port], self._running = process, running
+        self._memory.facts.processes[self.port] = process
         self._memory.save()
         self._changed()
 
@@ -168,16 +180,40 @@ class Server:
         while True:
             if (process := self._process) is not None:
                 with self._attempt("read its disks"):
-                    earlier, self._waits = self._waits, process.storage_waits() if self._running else set()
+                    earlier, self._waits = self._waits, process.storage_waits() if self._is_running else set()
                     self._stalled = bool(earlier & self._waits)
                     directories = {process.data_dir, *(str(Path(index).parent) for index in process.log_indexes)}
                     usage = {directory: os.statvfs(directory) for directory in directories}
                     self._free_percent = {name: 100 * of.f_bavail // (of.f_blocks or 1) for name, of in usage.items()}
             time.sleep(_DISKS_S)
 
+    def _check_rescues(self) -> NoReturn:
+        """Find what would prevent a rescue from or to this server, long before one is needed."""
+        while True:
+            self._rescue_source_changed.clear()
+            with self._attempt(_LOAD):
+                self._rescue_tls()
+            with self._attempt(_REACH):
+                if (source := self._rescue_source) is not None:
+                    _check_route(*source)
+            self._rescue_source_changed.wait(_RESCUE_CHECK_S)
+
+    def _rescue_tls(self) -> ssl.SSLContext:
+        """Return the context of a rescue, or raise `OSError`. The files are read each time, since they are renewed."""
+        server, own = self._settings, self._agent.tls
+        files = server.rescue_cert_file, server.rescue_key_file or None
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(*(files if server.rescue_cert_file else (own.cert_file, own.key_file)), password="")
+        return context
+
     # The desired state.
 
-    def assign(self, *, is_primary: bool) -> None:
+    def assign(self, assignment: pb.Assignment) -> None:
+        is_primary = assignment.is_primary
+        source = (assignment.rescue_host, assignment.rescue_port) if assignment.rescue_host else None
+        if source != self._rescue_source:
+            self._rescue_source = source
+            self._rescue_source_changed.set()
         if is_primary is not self._is_primary or not self._is_confirmed:
             self._role_changed.set()
         self._is_primary, self._confirmed_s = is_primary, time.monotonic()
@@ -262,9 +298,7 @@ class Server:
             if tail.spans:
                 if self._source is not None:
                     self._source.close()
-                tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-                tls.load_cert_chain(self._agent.tls.cert_file, self._agent.tls.key_file)
-                port = self._settings.rescue_listener
+                port, tls = self._settings.rescue_listener, self._rescue_tls()
                 self._source = source = ReplicationSource(tail, action.server_id, port, tls, deadline_s)
                 result.port, result.password = source.port, source.password
             return result
@@ -273,3 +307,12 @@ class Server:
         if self._require_ended() != process:
             raise Refused("it has restarted")
         return result
+
+
+def _check_route(host: str, port: int) -> None:
+    """Raise `OSError` unless a connection arrives at a port. Nothing listens there yet, so a refusal counts."""
+    try:
+        with suppress(ConnectionRefusedError):
+            socket.create_connection((host, port), _CONNECT_S).close()
+    except OSError as error:
+        raise OSError(f"port {port} of {host}: {error.strerror or error}; open it in the firewall") from None

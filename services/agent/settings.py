@@ -24,12 +24,17 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
 
     Attributes:
         rescue_port: Where a replica fetches its binary log after its death. None: its port plus 10,000; 0: any.
+        rescue_cert_file: The certificate for that, if replicas verify their source: the server's `ssl_cert`. Empty:
+            the agent's own.
+        rescue_key_file: Its key. Empty: it is in the same file.
         virtual_ips: Addresses that the host has while this server is the primary of its cluster.
         interface: Where they are added. Empty: the interface whose network contains each of them.
     """
 
     port: Port
     rescue_port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] | None = None
+    rescue_cert_file: str = ""
+    rescue_key_file: str = ""
     virtual_ips: tuple[str, ...] = ()
     interface: str = ""
 

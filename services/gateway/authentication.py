@@ -109,7 +109,8 @@ class Authentication:
         except TokenRefused as error:
             raise Unauthenticated(str(error)) from None
         if caller.role < Role.VIEWER:
-            raise Unauthenticated(f"the access of {caller.name} was revoked")
+            reason = "was revoked" if caller.role is Role.REVOKED else "is that of an agent, which reads nothing"
+            raise Unauthenticated(f"the access of {caller.name} {reason}")
         return caller
 
 

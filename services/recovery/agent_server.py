@@ -18,7 +18,7 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of
+from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of, host_of
 from services.recovery.core.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
 from services.recovery.node.node import RecoveryNode
@@ -189,12 +189,14 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         for port, key in self._keys_of[stream.hosts].items():
             server, host = state.snapshot.instances.get(key), self._hosts.get(key)
             if server is not None and host is not None and (primary := state.primaries.get(server.cluster_id)):
-                is_primary = state.snapshot.known_as(primary.endpoint) == key
-                gate = _gate_to_proto(self._gate(server, host, is_primary=is_primary))
-                yield (
-                    port,
-                    pb.Assignment(cluster_id=primary.cluster_id, epoch=primary.epoch, is_primary=is_primary, gate=gate),
-                )
+                primary_key = state.snapshot.known_as(primary.endpoint)
+                is_primary, of_primary = primary_key == key, self._hosts.get(primary_key)
+                assignment = pb.Assignment(cluster_id=primary.cluster_id, epoch=primary.epoch, is_primary=is_primary)
+                assignment.gate = _gate_to_proto(self._gate(server, host, is_primary=is_primary))
+                if not is_primary and of_primary is not None and of_primary.report.rescue_port:
+                    assignment.rescue_host = host_of(server, primary_key)
+                    assignment.rescue_port = of_primary.report.rescue_port
+                yield port, assignment
 
     def _gate(self, server: Instance, host: _Host, *, is_primary: bool) -> Gate:
         node = self._node()

@@ -247,7 +247,7 @@ class HealthMonitor:
         for key, report in reports.items():
             health.agents[str(key)].CopyFrom(report)
         if primary:
-            health.agents_summary = agents_summary(reports, primary.key, policy)
+            health.agents_summary = agents_summary(reports, primary.key, members, policy)
         if rehearsed and rehearsed.summary:
             health.rehearsal.CopyFrom(rehearsed.summary)
         return health

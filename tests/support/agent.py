@@ -89,14 +89,16 @@ class Agent:
             self._process.wait(30)
 
 
-def loopback_settings(directory: Path, nodes: Sequence[str], ports: Iterable[int]) -> dict[str, object]:
+def loopback_settings(
+    directory: Path, nodes: Sequence[str], ports: Iterable[int], **of_servers: str
+) -> dict[str, object]:
     """Return the settings of an agent whose nodes have no TLS."""
     certificate = Authority(directory / "tls").issue("agent")
     return {
         "nodes": list(nodes),
         "allow_plaintext": True,
         "tls": {"ca_file": str(certificate.ca), "key_file": str(certificate.key), "cert_file": str(certificate.cert)},
-        "servers": [{"port": port, "rescue_port": 0} for port in ports],
+        "servers": [{"port": port, "rescue_port": 0, **of_servers} for port in ports],
     }
 
 
@@ -111,12 +113,12 @@ async def reports(suite: Suite) -> list[dict[str, AgentReport]]:
 
 @contextlib.asynccontextmanager
 async def agent_of(
-    suite: Suite, directory: Path, *servers: LabInstance, interpreter: Sequence[str] = ()
+    suite: Suite, directory: Path, *servers: LabInstance, interpreter: Sequence[str] = (), **of_servers: str
 ) -> AsyncIterator[Agent]:
     """Run an agent for some servers, from the moment when all nodes have its reports."""
     require_capabilities()
     nodes, ports = [str(node.node) for node in suite.nodes], [server.port for server in servers]
-    agent = Agent(directory, loopback_settings(directory, nodes, ports))
+    agent = Agent(directory, loopback_settings(directory, nodes, ports, **of_servers))
 
     async def is_known() -> bool:
         return all(

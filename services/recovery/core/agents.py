@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from services.shared.topology.channel import BinlogPosition
+from services.recovery.core.positions import by_position
+from services.recovery.core.replicate_from import has_filters
+from services.shared.topology.channel import BinlogPosition, TlsProfile
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -65,3 +67,19 @@ def search_start(replica: Instance, primary: Instance) -> BinlogPosition | None:
 def host_of(replica: Instance, primary: InstanceKey) -> str:
     """Return the name or address at which a replica reaches the host of a primary."""
     return next((channel.endpoint for channel in replica.channels if channel.source == primary), primary).host
+
+
+def why_cannot_fetch(replica: Instance, source: InstanceKey) -> str:
+    """Return why a replica of a source cannot take transactions from an agent; empty if it can."""
+    if by_position(replica, source):
+        return "replicates without GTIDs"
+    return "has replication filters, which the temporary channel would lack" if has_filters(replica) else ""
+
+
+def verification_of(replica: Instance) -> TlsProfile | None:
+    """Return how a replica checks the certificate of its source, and so that of an agent; None = it does not."""
+    for channel in replica.channels:
+        own = channel.settings.tls_profile if channel.tls and channel.settings else None
+        if own is not None and (own.ca_file or own.ca_path):
+            return replace(own, ciphers="", versions="", cipher_suites=None)  # These were chosen for a server.
+    return None

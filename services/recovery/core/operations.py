@@ -546,7 +546,7 @@ class StartRescue(Operation, frozen=True):
     """Creates and starts the temporary channel from the agent of a dead primary. No `Instance` shows that channel.
 
     Attributes:
-        settings: How its applier works; as for the replica's own channel.
+        settings: How its applier works, and which certificates it accepts; as for the replica's own channel.
         port: 0 = the agent has not named it yet.
     """
 
@@ -560,7 +560,8 @@ class StartRescue(Operation, frozen=True):
             source, RESCUE_CHANNEL, user=RESCUE_CHANNEL, password="", tls=True, settings=self.settings
         )
         change = str(change_source(dialect, config)).replace("_PORT = 0,", "_PORT = <port>,")
-        if dialect.mariadb:  # On by default since 11.4, and the replica does not have the authority of the group.
+        profile = self.settings.tls_profile
+        if dialect.mariadb and not (profile and profile.verify_server_certificate):  # On by default since 11.4.
             change += ", MASTER_SSL_VERIFY_SERVER_CERT = 0"
         return change, str(dialect.start_replica(RESCUE_CHANNEL))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import tempfile
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -21,6 +22,7 @@ from services.shared.registry.policy import LossRule
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.agent import Agent, agent_of, reports
+from tests.support.certificates import Authority
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
@@ -82,7 +84,7 @@ class World:
 
 @contextlib.asynccontextmanager
 async def world_of(
-    lab: Lab, directory: Path, flavor: Flavor, options: Sequence[str] = (), version: str = ""
+    lab: Lab, directory: Path, flavor: Flavor, options: Sequence[str] = (), version: str = "", **of_agent: str
 ) -> AsyncIterator[World]:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, options=options, version=version)
     account = fleet.credentials.replication
@@ -92,7 +94,7 @@ async def world_of(
     }
     async with Suite(fleet, directory, nodes=1, settings=settings) as suite:
         await suite.settled(fleet)
-        async with agent_of(suite, directory / "agent", fleet.primary) as agent:
+        async with agent_of(suite, directory / "agent", fleet.primary, **of_agent) as agent:
             yield World(fleet, suite, agent)
 
 
@@ -225,6 +227,43 @@ async def test_an_encrypted_log_is_named_as_the_reason_of_the_loss(lab: Lab, tmp
         assert failover.loss.state == pb.Loss.STATE_UNKNOWN
         assert "is encrypted" in failover.loss.proof
         assert await rows(world.successor(failover)) == []
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.parametrize("is_certified", [True, False], ids=["certified", "impostor"])
+async def test_a_replica_that_verifies_its_source_verifies_the_agent(
+    lab: Lab, tmp_path: Path, flavor: Flavor, is_certified: bool
+) -> None:
+    with tempfile.TemporaryDirectory() as readable:  # The servers run as another user.
+        certificate = Authority(Path(readable)).issue("localhost")
+        for path in (Path(readable), certificate.ca, certificate.cert, certificate.key):
+            path.chmod(0o755)
+        options = (f"--ssl-cert={certificate.cert}", f"--ssl-key={certificate.key}")
+        files = {"rescue_cert_file": str(certificate.cert), "rescue_key_file": str(certificate.key)}
+        async with world_of(lab, tmp_path, flavor, options, **(files if is_certified else {})) as world:
+            change = "CHANGE MASTER TO" if flavor is Flavor.MARIADB else "CHANGE REPLICATION SOURCE TO"
+            word = "MASTER" if flavor is Flavor.MARIADB else "SOURCE"
+            for replica in world.fleet.replicas:
+                verify = f"{change} {word}_SSL = 1, {word}_SSL_CA = '{certificate.ca}'"
+                await replica.execute("STOP REPLICA", verify, "START REPLICA")
+                await world.command("discover", replica.endpoint)
+
+            async def are_known() -> bool:
+                return (await world.command("topology", "--output", "json")).count(str(certificate.ca)) == 2
+
+            await eventually(are_known, within=90)
+            await insert(world.primary, 1)
+            await world.leave_replicas_behind()
+            assert ("rescue_cert_file" in await world.command("status")) is not is_certified
+            await insert(world.primary, 2)
+            world.primary.kill()
+
+            failover = await world.failover()
+            assert await rows(world.successor(failover)) == ([1, 2] if is_certified else [1]), str(
+                steps(failover, pb.STEP_KIND_RESCUE)
+            )
+            assert (failover.loss.state == pb.Loss.STATE_PROVEN_NONE) is is_certified
+            assert is_certified or "2026" in steps(failover, pb.STEP_KIND_RESCUE)[0].error
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

@@ -96,7 +96,7 @@ async def test_only_a_current_request_for_that_very_process_kills_it(lab: Lab, t
 
         agent.kill()
         agent.start()
-        await eventually(lambda: node.stream_count == 2 and node.report.running, within=30)
+        await eventually(lambda: node.stream_count == 2, within=30)
         assert "the fencing token is 7 by now, not 6" in (await node.ask(6, **node.kill_action())).error
 
         outdated, earlier = node.kill_action(), node.report.process

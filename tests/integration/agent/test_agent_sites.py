@@ -83,3 +83,16 @@ async def test_a_virtual_ip_follows_the_directory_and_a_gate_holds_a_restarted_p
             return "would not move" in (await sites.command("status --output json")).out
 
         await eventually(is_reported, within=40)
+
+
+async def test_a_firewall_before_the_rescue_port_is_reported_in_advance() -> None:
+    async with deploy(Layout("firewall", "p@dc1 -> r1@dc2", Flavor.MARIADB)) as sites:
+        primary = await sites.primary()
+
+        async def status_has(text: str) -> bool:
+            return text in " ".join((await sites.command("status")).out.split())
+
+        with sites.network.blocked(primary.host.address, 13306):
+            await sites.run_agents(sites.servers)
+            await eventually(lambda: status_has(f"does not reach port 13306 of {primary.host.address}"), within=20)
+        await eventually(lambda: status_has("its agent fences it and rescues"), within=45)

@@ -5,14 +5,16 @@ A missing agent is no problem: it is optional. A virtual IP is a router, so appl
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.core.agents import verification_of, why_cannot_fetch
 from services.recovery.core.health.group import not_ready
 from services.recovery.core.health.verdict import problem
 from services.shared.registry.policy import Policy
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 Reports = Mapping[InstanceKey, AgentReport]
@@ -44,10 +46,30 @@ def _remedy(server: InstanceKey) -> str:
     return f"check agent.toml and `journalctl --unit primacy-agent` on {server.host}"
 
 
-def agents_summary(reports: Reports, primary: InstanceKey, policy: Policy) -> str:
+def agents_summary(reports: Reports, primary: InstanceKey, members: Sequence[Instance], policy: Policy) -> str:
     """Return what the agents change for a failover of a primary; empty if the cluster has none."""
     own = reports.get(primary)
     if own is None or own.silent or not own.process:
         return f"{primary} has no working agent, so a failover runs without one" if reports else ""
-    rescue = " and rescues its last transactions" if policy.rescue_timeout else ""
-    return f"if only the process of {primary} dies or hangs, its agent fences it{rescue}"
+    fence = f"if only the process of {primary} dies or hangs, its agent fences it"
+    replicas = [member for member in members if primary in member.sources]
+    if not policy.rescue_timeout or not replicas:
+        return fence
+    reasons = ((replica.key, _why_no_rescue(replica, primary, reports)) for replica in replicas)
+    obstacles = [f"{key} {reason}" for key, reason in reasons if reason]
+    if len(obstacles) == len(replicas):
+        return f"{fence}, but cannot rescue its last transactions: {obstacles[0]}"
+    return f"{fence} and rescues its last transactions" + (
+        f", but not to every replica: {obstacles[0]}" if obstacles else ""
+    )
+
+
+def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:
+    of_primary, of_replica = reports[primary], reports.get(replica.key, AgentReport())
+    if reason := why_cannot_fetch(replica, primary):
+        return reason
+    if verification_of(replica) and not of_primary.has_rescue_certificate:
+        return f"verifies its source; set rescue_cert_file and rescue_key_file in agent.toml on {primary.host}"
+    if of_replica.rescue_blocked and not of_replica.silent:
+        return f"does not reach port {of_primary.rescue_port} of {primary.host}; open it in the firewall"
+    return ""

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Final
 
 from services.recovery.core import sequences
-from services.recovery.core.agents import host_of
+from services.recovery.core.agents import host_of, verification_of
 from services.recovery.core.model.recovery import SemiSyncSource
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.operations import (
@@ -169,6 +169,7 @@ def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
     own = channel.settings or ChannelSettings()
     settings = ChannelSettings(
         retry_count=1,
+        tls_profile=verification_of(replica),
         bind=own.bind,
         network_namespace=own.network_namespace,
         privilege_checks_user=own.privilege_checks_user,

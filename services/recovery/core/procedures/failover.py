@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.agents import why_cannot_fetch
 from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
 from services.recovery.core.model.plan import CandidateVerdict, Plan, PlanRefusal, PromotionCandidate
 from services.recovery.core.model.step import StepKind, StepState
@@ -30,7 +31,7 @@ from services.recovery.core.plan.steps import (
     rescue_step,
 )
 from services.recovery.core.plan.switchover import why_not_forced
-from services.recovery.core.positions import applied_all, by_position, missing, received
+from services.recovery.core.positions import applied_all, missing, received
 from services.recovery.core.procedures.promotion import (
     choose,
     complete_promotion,
@@ -40,7 +41,6 @@ from services.recovery.core.procedures.promotion import (
     with_rollback,
 )
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.situation import Situation, read_from
 from services.shared.registry.policy import LossRule
 from services.shared.topology.key import InstanceKey
@@ -151,8 +151,7 @@ def _rescue(run: Run, setbacks: Setbacks) -> Procedure[None]:
         replica = run.server(plan.interim or plan.chosen)
         source = read_from(replica, failed)
         has = received(replica, source)
-        # The temporary channel would not have the filters of the replica's own.
-        if replica.key in setbacks.rescued or has is None or by_position(replica, source) or has_filters(replica):
+        if replica.key in setbacks.rescued or has is None or why_cannot_fetch(replica, source):
             return
         setbacks.rescued.add(replica.key)
         if not applied_all(replica, source):
