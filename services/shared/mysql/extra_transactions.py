@@ -1,4 +1,4 @@
-"""Transactions of a former primary that the current primary lacks. Pure."""
+"""How the transactions of a former primary or a replica differ from those of the current primary. Pure."""
 
 from __future__ import annotations
 
@@ -40,6 +40,16 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
         if writer == server.server_id and known is not None and last > known:
             pieces.append(f"{domain}-{writer}-{known + 1}-{last}")
     return ",".join(pieces)
+
+
+def why_cannot_catch_up(server: Instance, primary: Instance) -> str:
+    """Return why replication from a primary cannot give a server what it lacks, so that it needs a copy; else empty."""
+    if own := lost_own(server, primary):
+        return f"{server.key} has lost its own {own}, and would skip them"
+    lacks, has = _parsed(primary.flavor, primary.purged_gtid_set) if primary.flavor else None, _executed(server)
+    if lacks is not None and has is not None and type(has) is type(lacks):
+        lacks = lacks.subtract(has)  # type: ignore[arg-type]  # Both have one flavor.
+    return f"{primary.key} has purged {lacks}, which {server.key} lacks" if lacks else ""
 
 
 def lost_own(server: Instance, primary: Instance) -> str:

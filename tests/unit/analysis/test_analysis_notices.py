@@ -504,6 +504,19 @@ def test_a_fenced_former_primary_can_rejoin() -> None:
     assert f"before {P.key} and has not" in told.seen
 
 
+@pytest.mark.parametrize(
+    ("writer", "purged", "reason"), [(MINE, "", "has lost its own"), (THEIRS, "1-7", "has purged")]
+)
+def test_the_remedy_is_no_rejoin_that_would_be_refused(writer: str, purged: str, reason: str) -> None:
+    former = replace(FENCED, flavor=Flavor.MYSQL, server_uuid=MINE, executed_gtid_set=f"{writer}:1-5")
+    present = replace(
+        P, flavor=Flavor.MYSQL, executed_gtid_set=f"{writer}:1-9", purged_gtid_set=purged and f"{writer}:{purged}"
+    )
+    (notice,) = [notice for notice in notices(present, R1, former) if notice.instance == former.key]
+    assert notice.remedy.startswith("`primacy rebuild db9:3306`")
+    assert reason in notice.remedy
+
+
 def test_a_notice_keeps_its_begin_and_a_new_lag_is_no_change() -> None:
     held = Notices()
     assert held.take("c1", notices(P, LAGS, R2), at(1)) == {R1.key}

@@ -17,7 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -369,9 +369,11 @@ def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: C
 
 
 def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
-    """Return how a replica gets below the primary; a former primary may have sent it transactions that were lost."""
+    """Return how a server gets below the primary; a former primary may have sent it transactions that were lost."""
     if upstream is not None and _was_replaced(upstream, view) and view.primary and extra_of(replica, view.primary):
         return f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
+    if view.primary and (reason := why_cannot_catch_up(replica, view.primary)):
+        return f"`primacy rebuild {replica.key}` replaces its data; {reason}"
     return f"`primacy rejoin {replica.key}`"
 
 
@@ -438,7 +440,7 @@ def can_rejoin(view: ClusterView) -> Iterator[Seen]:
     for instance, was_primary in _read_only_without_source(view):
         if was_primary and not view.only_on(instance):  # Errant transactions have their own notice.
             description = f"it was the primary before {view.cluster.primary} and has not replicated since then"
-            yield Seen(instance.key, description, f"`primacy rejoin {instance.key}`")
+            yield Seen(instance.key, description, _way_back(instance, None, view))
 
 
 def detached(view: ClusterView) -> Iterator[Seen]:
@@ -447,11 +449,11 @@ def detached(view: ClusterView) -> Iterator[Seen]:
             continue
         if instance.channels:
             source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)
-            remedy = f"`primacy replication reattach {instance.key}`, or `primacy rejoin {instance.key}`"
+            remedy = f"`primacy replication reattach {instance.key}`, or {_way_back(instance, None, view)}"
             yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
         else:
             forget = f"if it was removed on purpose: `primacy forget {instance.key}`"
-            yield Seen(instance.key, "it has no source", f"`primacy rejoin {instance.key}`; {forget}")
+            yield Seen(instance.key, "it has no source", f"{_way_back(instance, None, view)}; {forget}")
 
 
 _OWN_THREADS: Final = (broken, not_receiving, not_applying)

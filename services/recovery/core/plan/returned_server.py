@@ -28,12 +28,11 @@ from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.positions import executed, missing, purged
 from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.loss import flushes_each_commit, is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
-from services.shared.mysql.extra_transactions import extra_of, lost_own
+from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import LOST_IN_RECOVERY, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -98,11 +97,8 @@ def _why_data_differs(server: Instance, primary: Instance, known: ExtraTransacti
             f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
             f" {rebuild} exports them and replaces its data"
         )
-    if own := lost_own(server, primary):
-        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{server.key} has lost its own {own}, and would skip them: {rebuild}"
-    gone, has = purged(primary), executed(server)
-    if lacks := missing(gone, has) if gone is not None and has is not None else gone:
-        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{primary.key} has purged {lacks}, which {server.key} lacks: {rebuild}"
+    if reason := why_cannot_catch_up(server, primary):
+        return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"
     return None
 
 
