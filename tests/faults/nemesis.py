@@ -293,7 +293,7 @@ class Nemesis:
     async def _restart_killed(self) -> None:
         """Start the servers that their agents have killed, as a supervisor would."""
         for server in self._sites.servers:
-            if not server.running and "was killed" in server.agent.log:
+            if server.was_killed_by_agent:
                 await self._restart(server)
 
     async def _receive_again(self, replica: Server) -> None:

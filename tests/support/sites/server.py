@@ -131,6 +131,11 @@ class Server:
     def running(self) -> bool:
         return self._process is not None and self._process.running
 
+    @property
+    def was_killed_by_agent(self) -> bool:
+        """Whether its agent has killed its last process, which does not end while its disk is frozen."""
+        return self._process is not None and f"process {self._process.pid} was killed" in self.agent.log
+
     async def start(self, *further_options: str) -> None:
         """Start it and wait until it responds; raise `ServerFailed` if it ends instead."""
         log = self.disk.path.with_name("error.log")
