@@ -22,7 +22,7 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.situation import instance_of
-from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.extra_transactions import extra_of, lacks_writes_of
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
@@ -92,6 +92,9 @@ def _gave_way(snapshot: TopologySnapshot, entry: PublishedPrimary, successor: In
         return True
     if before.reading.last_check_valid and not _contradicts(before, entry.publish_time):
         return False
+    is_former = any(former.server_uuid == successor.server_uuid for former in entry.former)
+    if is_former and before.reading.last_check_valid and lacks_writes_of(successor, before):
+        return False  # A power cut can restore the old roles: the removal of a channel may not be synced.
     same_group = before.group is not None and successor.group is not None and before.group.name == successor.group.name
     replicas = snapshot.direct_replicas(before.key)
     alone = not any(replica.reading.last_check_valid for replica in replicas)
