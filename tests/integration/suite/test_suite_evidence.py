@@ -7,6 +7,7 @@ import uuid
 from pathlib import Path
 from typing import Final
 
+import grpc
 import pymysql
 import pytest
 from primacy.analysis.v1 import analysis_pb2
@@ -118,7 +119,14 @@ async def test_replica_is_promoted_when_the_writer_dies_after_its_co_primary(lab
         await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, other)
 
         p.kill()
-        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
+
+        async def failovers() -> list[recovery_pb2.Recovery]:
+            # With its partner dead, the writer is reported as a co-primary or as a primary, depending on the timing.
+            kinds = (recovery_pb2.RECOVERY_KIND_DEAD_CO_PRIMARY, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY)
+            own = (recovery for recovery in await suite.node(1).recoveries() if recovery.instance == p.endpoint)
+            return [recovery for recovery in own if recovery.kind in kinds and recovery.HasField("end_time")]
+
+        (failover,) = await eventually(failovers, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
         (successor,) = await writable(replicas)
         assert failover.successor == successor.endpoint
         assert successor.endpoint in await suite.node(1).primaries()
