@@ -26,7 +26,7 @@ _SIGKILL: Final = 1 << signal.SIGKILL - 1
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _PIDFD_THREAD = 424, 434, os.O_EXCL
 """System calls that portable builds of Python lack."""
 _POLL_MS: Final = 25
-"""Linux before 6.9 has no pidfd of a thread. This interval costs half a percent of a core."""
+"""Linux before 6.9 has no pidfd of a thread."""
 _CORE_DUMP_POLL_MS: Final = 100
 """With pidfds, polling is needed only for a core dump: no thread ends before that is written."""
 _WATCHED_THREADS: Final = 2
