@@ -69,7 +69,7 @@ class Server:
         self._free_percent: dict[str, int] = {}
         self._waits: set[tuple[int, str]] = set()
         self._stalled = False
-        self._source: ReplicationSource | None = None
+        self._offer: ReplicationSource | None = None
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
         self._is_primary = False
@@ -191,8 +191,9 @@ class Server:
         """Find what would prevent a rescue from or to this server, long before one is needed."""
         while True:
             self._rescue_source_changed.clear()
-            with self._attempt(_LOAD):
-                self._rescue_tls()
+            if self._settings.rescue_cert_file:
+                with self._attempt(_LOAD):
+                    self._rescue_tls()
             with self._attempt(_REACH):
                 if (source := self._rescue_source) is not None:
                     _check_route(*source)
@@ -296,10 +297,10 @@ class Server:
             tail = find_tail(paths, action.gtid_set, action.log_file, action.log_position, deadline_s)
             result = pb.AgentResult(gtid_set=tail.gtid_set, doubt=tail.doubt, rebooted=process.boot_id != boot_id())
             if tail.spans:
-                if self._source is not None:
-                    self._source.close()
+                if self._offer is not None:
+                    self._offer.close()
                 port, tls = self._settings.rescue_listener, self._rescue_tls()
-                self._source = source = ReplicationSource(tail, action.server_id, port, tls, deadline_s)
+                self._offer = source = ReplicationSource(tail, action.server_id, port, tls, deadline_s)
                 result.port, result.password = source.port, source.password
             return result
 
