@@ -65,7 +65,6 @@ class Checker:
     def __init__(self, sites: Sites, history: History, outcome: Outcome, primary: Server, patience: float) -> None:
         self.outcome = outcome
         self.first_primary = primary
-        self.restarts = history.restarts
         self.busy_until: dict[Server, float] = {}
         self.last_fault_time = 0.0
         self._sites = sites
@@ -131,6 +130,12 @@ class Checker:
 
         await self.persists(pending, _PENDING_S, judged=False)
         return await self.persists(self.why_not_healthy, 1, judged=False)
+
+    async def restart(self, server: Server) -> None:
+        await server.kill()
+        self.outcome.note(f"start {server}")
+        self._history.restarts.append((server.endpoint, time.time()))
+        await server.start()
 
     def record_manual(self, promotion: Promotion) -> None:
         self._manual = promotion
@@ -215,6 +220,10 @@ class Checker:
         """
 
         async def unsettled() -> str:
+            # As a supervisor would. A recovery may fence a server after the faults have ended.
+            for server in self._sites.servers:
+                if server.was_killed_by_agent:
+                    await self.restart(server)
             if not await self._sites.is_monitored():
                 return f"the nodes miss a server, or publish different primaries; {await self.why_not_healthy()}"
             return await self._read_recoveries()

@@ -44,7 +44,6 @@ class Nemesis:
         self._primary = checker.first_primary
         self._agents: list[Agent] = []
         self._fences = self._count_fences()
-        undo.push_async_callback(self._restart_killed)
 
     async def inject_in_rescue(self, fault: Fault) -> None:
         """Start a fault within 0.1 s after the agent of the first primary has fenced it, if it does."""
@@ -90,7 +89,7 @@ class Nemesis:
 
     async def kill(self, server: Server) -> None:
         self._mark_down(server)
-        self._undo.push_async_callback(self._restart, server)
+        self._undo.push_async_callback(self._checker.restart, server)
         await server.kill()
 
     async def kill_ahead(self, primary: Server) -> None:
@@ -107,7 +106,7 @@ class Nemesis:
     async def kill_and_restart(self, server: Server) -> None:
         """Start it again at once, as a supervisor does."""
         self._checker.last_fault_time = time.time()
-        restart = asyncio.create_task(self._restart(server))
+        restart = asyncio.create_task(self._checker.restart(server))
         self._undo.push_async_callback(lambda: restart)
 
     async def kill_agent(self, server: Server) -> None:
@@ -125,7 +124,7 @@ class Nemesis:
 
     async def shut_down(self, server: Server) -> None:
         self._mark_down(server)
-        self._undo.push_async_callback(self._restart, server)
+        self._undo.push_async_callback(self._checker.restart, server)
         server.signal(signal.SIGTERM)
         await server.kill(after_s=_SHUTDOWN_S)  # As systemd does.
 
@@ -152,7 +151,7 @@ class Nemesis:
     async def fill_disk(self, server: Server) -> None:
         self._mark_down(server)
         # A server aborts, or checks only once a minute whether there is space again.
-        self._undo.push_async_callback(self._restart, server)
+        self._undo.push_async_callback(self._checker.restart, server)
         self._undo.enter_context(server.disk.full())
 
     async def power_cut(self, primary: Server) -> None:
@@ -281,20 +280,8 @@ class Nemesis:
         self._undo.callback(self._sites.down.difference_update, set(members) - self._sites.down)
         self._sites.down.update(members)
 
-    async def _restart(self, server: Server) -> None:
-        await server.kill()
-        self._note(f"start {server}")
-        self._checker.restarts.append((server.endpoint, time.time()))
-        await server.start()
-
     def _count_fences(self) -> int:
         return self._checker.first_primary.agent.log.count('"action": "fence"')
-
-    async def _restart_killed(self) -> None:
-        """Start the servers that their agents have killed, as a supervisor would."""
-        for server in self._sites.servers:
-            if server.was_killed_by_agent:
-                await self._restart(server)
 
     async def _receive_again(self, replica: Server) -> None:
         """Start the IO thread of a replica that no failover has re-pointed."""
@@ -313,7 +300,7 @@ class Nemesis:
         self._chance.shuffle(hosts)
         for host in hosts:
             if isinstance(host, Server):
-                await self._restart(host)
+                await self._checker.restart(host)
             else:
                 self._note(f"start {host}")
                 host.start()
