@@ -200,7 +200,11 @@ class RecoveryApp:
         if self._state.ready and self.node.may_act:
             busy = {record.recovery.cluster_id for record in self._state.open_records()}
             for primary in found_primaries(self._state.snapshot, self._state.primaries, busy):
-                self._recoveries.start(primary.cluster_id, partial(self._publish, primary))
+                replaced = self._state.primaries.get(primary.cluster_id)
+                if not (
+                    replaced and self._formers.is_outdated(replaced, self._state.snapshot.instances[primary.endpoint])
+                ):
+                    self._recoveries.start(primary.cluster_id, partial(self._publish, primary))
             await self._yield_to_new_findings()
         if self._state.ready and self._state.leadership.local:
             self._note_unpublished()

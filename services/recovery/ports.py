@@ -174,10 +174,10 @@ class Executor(Protocol):
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Read what only the planner of this topology change needs; data that the server refuses is omitted."""
 
-    async def is_as_started(self, instance: Instance) -> bool:
+    async def is_as_started(self, instance: Instance) -> bool | None:
         """Return whether a server's read-only state, on or off, is its startup value.
 
-        False: it was changed on the running server, or the server does not report it.
+        False: it was changed on the running server. None: the server does not report it.
         """
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:

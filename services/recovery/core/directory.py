@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import errno
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -22,7 +22,7 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.situation import instance_of
-from services.shared.mysql.extra_transactions import extra_of, lacks_writes_of
+from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import GroupMemberRole, GroupMemberState
@@ -92,9 +92,6 @@ def _gave_way(snapshot: TopologySnapshot, entry: PublishedPrimary, successor: In
         return True
     if before.reading.last_check_valid and not _contradicts(before, entry.publish_time):
         return False
-    is_former = any(former.server_uuid == successor.server_uuid for former in entry.former)
-    if is_former and before.reading.last_check_valid and lacks_writes_of(successor, before):
-        return False  # A power cut can restore the old roles: the removal of a channel may not be synced.
     same_group = before.group is not None and successor.group is not None and before.group.name == successor.group.name
     replicas = snapshot.direct_replicas(before.key)
     alone = not any(replica.reading.last_check_valid for replica in replicas)
@@ -188,27 +185,35 @@ def _with_uuid(snapshot: TopologySnapshot, server_uuid: str) -> list[Instance]:
 
 
 def without_writer(
-    snapshot: TopologySnapshot, primaries: Mapping[str, PublishedPrimary]
+    snapshot: TopologySnapshot,
+    primaries: Mapping[str, PublishedPrimary],
+    is_outdated: Callable[[PublishedPrimary, Instance], bool],
 ) -> Iterator[tuple[PublishedPrimary, tuple[Instance, ...]]]:
     """Yield primaries that are not writable, with the writable former primaries of their clusters.
 
     Either the primary responds and is read-only, or it does not respond and its replicas still have it, or its
     successor, as source. In both cases an operator may have moved the role, so the startup configuration of the servers
-    decides.
+    decides. An outdated former primary is included whatever replicates from it; any other one with replicas may be
+    published instead.
     """
     for primary in primaries.values():
         present = snapshot.instances.get(primary.endpoint)
-        if present is None or present.server_uuid != primary.server_uuid or present.group is not None:
+        if present is None or present.leads or present.server_uuid != primary.server_uuid or present.group is not None:
             continue
         if present.reading.last_check_valid:
             may_have_moved = present.read_only is True
         else:
             may_have_moved = any(replica.reading.last_check_valid for replica in snapshot.direct_replicas(present.key))
-        if not may_have_moved:
-            continue
         uuids = {former.server_uuid for former in primary.former if former.server_uuid} - {primary.server_uuid}
-        writers = (server for uuid in sorted(uuids) for server in _with_uuid(snapshot, uuid) if server.takes_writes)
-        yield primary, tuple(writer for writer in writers if not _is_followed(snapshot, writer))
+        writers = tuple(
+            server
+            for uuid in sorted(uuids)
+            for server in _with_uuid(snapshot, uuid)
+            if server.takes_writes
+            and (is_outdated(primary, server) or (may_have_moved and not _is_followed(snapshot, server)))
+        )
+        if may_have_moved or writers:
+            yield primary, writers
 
 
 def deserted_primaries(

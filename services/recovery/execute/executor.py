@@ -372,8 +372,8 @@ class MysqlExecutor:
         finally:
             limit.end()
 
-    async def is_as_started(self, instance: Instance) -> bool:
-        return await self._ask(instance, lambda session: is_as_started(session, instance), otherwise=False)
+    async def is_as_started(self, instance: Instance) -> bool | None:
+        return await self._ask(instance, lambda session: is_as_started(session, instance), otherwise=None)
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:

@@ -47,7 +47,7 @@ from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
 from services.recovery.core.procedures.dry_run import plan
-from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.safety.no_avoidable_loss import is_outdated, why_abandons
 from services.recovery.core.situation import instance_of
 from services.recovery.node.node import RecoveryNode
 from services.recovery.use_cases.new_recoveries import attachment, fence_of_former, reopening
@@ -80,10 +80,13 @@ class FormerPrimaries:
         self._attached: dict[InstanceKey, datetime | None] = {}
         """When a server was last seen replicating from the primary; an operator may have attached it by SQL."""
         self._manual = ManualPromotions()
+        self._chosen: set[InstanceKey] = set()
+        """Former primaries that an operator has made writable."""
 
     def note_outages(self) -> None:
         """Record what happens to servers while their primary has failed; on every node, since any may lead next."""
         self._manual.observe(self._state.snapshot, self._state.primaries, utc_now())
+        self._chosen = {key for key in self._chosen if instance_of(self._state.snapshot, key).writable}
 
     def reconcile(self) -> None:
         node_state, topology, now = self._state, self._policies.topology(), utc_now()
@@ -101,7 +104,7 @@ class FormerPrimaries:
         for cluster_id, key in fenced_by_other_recoveries(records):
             if cluster_id in node_state.primaries and key in topology.instances:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
-        for primary, writers in without_writer(topology, node_state.primaries):
+        for primary, writers in without_writer(topology, node_state.primaries, self.is_outdated):
             self._reconcile_cluster(primary, writers)
         for primary, writer in deserted_primaries(topology, node_state.primaries):
             if self._is_check_due(primary) and not (node_state.registry.recoveries_off or self._held_back(primary)):
@@ -109,6 +112,10 @@ class FormerPrimaries:
         for primary in node_state.primaries.values():
             if node_state.records_about(primary.cluster_id, primary.endpoint):
                 self._bring_back(primary)
+
+    def is_outdated(self, primary: PublishedPrimary, server: Instance) -> bool:
+        """Return whether a server must not replace a primary: that may lose transactions, and no operator chose it."""
+        return server.key not in self._chosen and is_outdated(self._node.situation(primary.endpoint), server)
 
     def _reconcile_cluster(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Handle a cluster whose primary is not writable, at most once per pause."""
@@ -180,10 +187,14 @@ class FormerPrimaries:
     async def _fence_without_primary(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Fence former primaries that started writable, although the current primary is not writable either."""
         present = self._state.snapshot.instances.get(primary.endpoint, Instance(primary.endpoint))
-        if present.reading.last_check_valid and not await self._node.executor.is_as_started(present):
-            return  # An operator made it read-only, perhaps to move the role.
+        # An operator may have made it read-only to move the role.
+        is_demoted = present.reading.last_check_valid and not await self._node.executor.is_as_started(present)
         for instance in writers:
-            if not self._is_left_alone(primary, instance) and await self._node.executor.is_as_started(instance):
+            is_as_started = await self._node.executor.is_as_started(instance)
+            # A fence changes the startup value too, and discovery's reading may be older than it.
+            if is_as_started is False and (await self._node.executor.read(instance)).writable:
+                self._chosen.add(instance.key)
+            elif is_as_started and not is_demoted and not self._is_left_alone(primary, instance):
                 await self._fence(primary, instance)
 
     def _after_restart(self, primary: PublishedPrimary) -> Recovery | None:

@@ -42,14 +42,6 @@ def written_alone(server: Instance, others: Iterable[Instance]) -> str:
     return ",".join(pieces)
 
 
-def lacks_writes_of(server: Instance, writer: Instance) -> bool:
-    """Return whether a server is known to lack transactions that another one wrote itself."""
-    extra = extra_of(writer, server)
-    return bool(
-        extra.only_uuids([writer.server_uuid]) if isinstance(extra, MysqlGtidSet) else written_alone(writer, [server])
-    )
-
-
 def why_cannot_catch_up(server: Instance, primary: Instance) -> str:
     """Return why replication from a primary cannot give a server what it lacks, so that it needs a copy; else empty."""
     if own := lost_own(server, primary):

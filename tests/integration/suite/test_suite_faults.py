@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 import time
 
 import pytest
@@ -12,7 +13,7 @@ from tests.faults.campaign import run_rounds
 from tests.faults.plan import Action, Fault, Plan
 from tests.support.eventually import eventually
 from tests.support.lab import Account, Flavor
-from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Sites, deploy, subnet
+from tests.support.sites import CLUSTER, SQL_ERRORS, Layout, OptionFile, SemiSync, Server, Sites, deploy, subnet
 from tests.support.sites.node import Api, NodeUnavailable
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
@@ -97,6 +98,47 @@ async def test_privileged_clients_stop_writing_to_a_primary_that_restarts_beside
 
         await eventually(is_fenced, within=15, retry_on=SQL_ERRORS)
         assert await promoted.variable("read_only") == "0"
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize("is_back", [True, False], ids=["beside its successor", "while its successor is down"])
+async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from_an_operator(is_back: bool) -> None:
+    async with deploy(Layout("asynchronous", flavor=Flavor.MARIADB)) as sites:
+        former, primary, lagging = sites.servers
+        await sites.require("status")
+        await lagging.kill()
+        await former.kill()
+        await first_failover(sites)
+        await primary.sql("INSERT INTO app.writes (id) VALUES (0)")
+        for node in sites.nodes:
+            node.signal(signal.SIGKILL)
+
+        # The state after a power cut that discards the removal of the new primary's channel.
+        await primary.kill()
+        await former.start()
+        await lagging.start()
+        if is_back:
+            await primary.start()
+            await primary.replicate_from(former, sites.credentials.replication)
+        for node in sites.nodes:
+            node.start()
+
+        async def is_writable(server: Server, expected: bool = True) -> bool:
+            return (await server.variable("read_only") == "0") is expected
+
+        await eventually(lambda: is_writable(former, False), within=30, retry_on=SQL_ERRORS)
+        assert await sites.primary() is primary
+        if is_back:
+            await eventually(lambda: is_writable(primary), within=30, retry_on=SQL_ERRORS)
+            assert 0 in await primary.rows()
+            assert not await primary.sql("SHOW REPLICA STATUS")
+        else:
+            await former.promote()
+
+            async def is_published() -> bool:
+                return await sites.primary() is former
+
+            await eventually(is_published, within=30)
 
 
 @pytest.mark.mariadb

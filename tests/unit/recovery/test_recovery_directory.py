@@ -111,16 +111,6 @@ def test_entry_of_the_directory_stands_as_long_as(instances: tuple[Instance, ...
     assert found(*instances, entry=entry) == []
 
 
-@pytest.mark.parametrize(("count", "expected"), [(90, []), (100, ["a after 4"])])
-def test_former_primary_gets_the_role_back_only_with_the_writes_of_its_successor(
-    count: int, expected: list[str]
-) -> None:
-    former = replace(NEW, executed_gtid_set=f"{uuid(1)}:1-{count}")
-    entry = replace(OLD, former=(ReplacedPrimary(former.key, former.server_uuid, 3),))
-    follower = replace(DEMOTED, channels=FOLLOWER.channels)
-    assert found(follower, former, FOLLOWER, entry=entry) == expected
-
-
 def member(name: str, role: GroupMemberRole, **changes: Any) -> Instance:
     group = GroupState("group-1", state=GroupMemberState.ONLINE, role=role)
     return replica(name, channels=(), read_only=role is not GroupMemberRole.PRIMARY, group=group, **changes)

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.safety.loss import FormerPrimaryHistory, classify_errant, is_same_classification
-from services.shared.mysql.extra_transactions import extra_of, lacks_writes_of, lost_own
+from services.shared.mysql.extra_transactions import extra_of, lost_own
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.server import MariadbGtidState
 from tests.support.recovery.topologies import NOW, READ, gtids, mariadb_primary, primary, uuid
@@ -124,9 +124,3 @@ def test_own_transactions_that_a_server_has_lost_are_named() -> None:
     state = MariadbGtidState("0-1-100", "0-1-100,0-2-120")
     assert lost_own(mariadb("0-1-95", MariadbGtidState("", "0-1-95")), mariadb("0-2-120", state)) == "0-1-96-100"
     assert not lost_own(mariadb("0-1-100", MariadbGtidState("", "0-1-100")), mariadb("0-2-120", state))
-
-
-def test_only_the_writes_of_a_mariadb_server_itself_count_as_lacking() -> None:
-    writer = mariadb("0-1-200", MariadbGtidState("0-2-100", "0-2-100,0-1-200"))
-    assert lacks_writes_of(mariadb("0-2-102", MariadbGtidState("0-1-50", "0-1-50,0-2-102")), writer)
-    assert not lacks_writes_of(mariadb("0-2-201", MariadbGtidState("0-1-200", "0-1-200,0-2-201")), writer)

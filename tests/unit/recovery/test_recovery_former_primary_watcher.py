@@ -152,6 +152,7 @@ async def test_hung_primary_that_is_heard_late_is_left_alone_if_it_was_promoted_
         node.executor.answers.clear()
         present = await replaced(node)
         before = len(node.executor.commands)
+        node.executor.set_by_hand.add(key("a"))  # By its promotion.
         again = replace(entry(primary(), node.fleet.servers[key("a")]), epoch=present.epoch + 1)
         node.node_state.change_primaries([again], first=False)
         node.fleet.dead.discard(P)

@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
+    is_outdated,
     why_abandons,
     why_not_reconnect,
     why_only_copy,
@@ -205,6 +206,42 @@ def test_abandoned_transactions(servers: list[Instance], expected: str) -> None:
     assert list(map(str, abandoned(cluster, cluster.snapshot.instances[A]).values())) == (
         [expected] if expected else []
     )
+
+
+def with_log(server: Instance, position: str, replicated: str, logged: str) -> Instance:
+    return replace(server, executed_gtid_set=position, mariadb_gtid_state=MariadbGtidState(replicated, logged))
+
+
+FORMER, RUNNING = replica("a", 90, channels=()), primary(reading=READ)
+MARIADB_FORMER = mariadb_replica("a", server_id=7, channels=())
+FOLLOWING = mariadb_primary(reading=READ, channels=mariadb_replica("x", 0, source=A, received_gtid_set="").channels)
+FOLLOWING = with_log(FOLLOWING, "0-7-120", "0-7-120", "0-1-100,0-7-120")
+DIVERGED = with_log(MARIADB_FORMER, "0-7-120", "", "0-1-90,0-7-120")
+OUTDATED: dict[str, tuple[list[Instance], bool]] = {
+    "it lacks transactions": ([RUNNING, FORMER], True),
+    "it has everything": ([RUNNING, replica("a", channels=())], False),
+    "a silent primary may have more": ([primary(), replica("a", channels=())], True),
+    "it is a replica": ([primary(), replica("a", 90)], False),
+    "its group decides": ([primary(), replace(FORMER, group=GroupState("group"))], False),
+    "it is the primary at another endpoint": ([primary(), replace(FORMER, server_uuid=uuid(1))], False),
+    "the primary was forgotten": ([FORMER], False),
+    "both positions hide the difference": ([FOLLOWING, with_log(MARIADB_FORMER, "0-7-120", "", "0-7-120")], True),
+    "MariaDB has everything": ([FOLLOWING, with_log(MARIADB_FORMER, "0-7-120", "", "0-1-100,0-7-120")], False),
+    "the log of the primary is unknown": ([replace(FOLLOWING, mariadb_gtid_state=None), DIVERGED], False),
+    "only an old log of a primary has more": ([replace(FOLLOWING, channels=()), DIVERGED], False),
+    "only the log of a replica has more": (
+        [with_log(FOLLOWING, "0-7-120", "", "5-9-5,0-7-120"), replace(FOLLOWING, key=B, server_id=8), DIVERGED],
+        False,
+    ),
+    "it was made from a backup": ([FOLLOWING, with_log(MARIADB_FORMER, "0-7-120", "0-7-110", "0-7-120")], False),
+}
+
+
+@pytest.mark.parametrize(("servers", "expected"), OUTDATED.values(), ids=OUTDATED)
+def test_outdated_former_primary(servers: list[Instance], expected: bool) -> None:
+    unpublished = Situation(snapshot(*servers), P, NOW)
+    assert is_outdated(replace(unpublished, former_primaries=frozenset({A})), servers[-1]) is expected
+    assert not is_outdated(unpublished, servers[-1])
 
 
 CONFIRMED = DurabilityState(primary=key_to_proto(P), strict=True)

@@ -66,6 +66,13 @@ async def test_former_primary_that_was_started_writable_beside_it_is_fenced_firs
     assert await recovered(fleet) == [RecoveryKind.FORMER_PRIMARY, RecoveryKind.RESTARTED_PRIMARY]
 
 
+async def test_channels_from_an_outdated_former_primary_do_not_move_the_role() -> None:
+    follower = replica("b", io_state=ThreadState.ON)
+    ahead = f"{gtids(100)},{RESTARTED.server_uuid}:1"
+    fleet = FakeFleet(replace(RESTARTED, channels=follower.channels, executed_gtid_set=ahead), follower, FORMER)
+    assert await recovered(fleet) == [RecoveryKind.FORMER_PRIMARY, RecoveryKind.RESTARTED_PRIMARY]
+
+
 async def test_what_people_set_while_a_server_was_running_is_left_as_it_is() -> None:
     assert await recovered(FakeFleet(RESTARTED, FOLLOWER), "a") == []
     assert await recovered(FakeFleet(RESTARTED, FOLLOWER, FORMER), "a") == []

@@ -30,7 +30,7 @@ from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.loss import flushes_each_commit, is_same_classification
-from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.safety.no_avoidable_loss import is_outdated, why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import LOST_IN_RECOVERY, Instance
@@ -120,17 +120,21 @@ def plan_writable(situation: Situation) -> Plan:
     if doubt:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, doubt)
     writable = step_on(primary, StepKind.MAKE_WRITABLE, (*before_writes(situation, primary), SetReadOnly(False)))
+    detach = [step_on(primary, StepKind.DETACH, sequences.remove_channels(primary))] if primary.sources else []
     loss = _loss(primary) if restarted else NO_PROMOTION
-    return situation.plan(primary.key, [writable], loss)
+    return situation.plan(primary.key, [*detach, writable], loss)
 
 
 def why_role_moved(situation: Situation) -> str:
-    """Return why a read-only server no longer has the role of the primary; empty if it has."""
-    primary = situation.primary
-    if primary.sources:
-        return f"{primary.key} replicates from {primary.sources[0]}"
-    replicas = (member for member in situation.cluster if member.sources and member.reading.last_check_valid)
-    tops = {_top_of(replica.key, situation.snapshot) for replica in replicas}
+    """Return why a read-only server no longer has the role of the primary; empty if it has.
+
+    A channel from an outdated former primary is no evidence that the role has moved.
+    """
+    primary, responding = situation.primary, [member for member in situation.cluster if not silence(member)]
+    outdated = {member.key for member in responding if is_outdated(situation, member)}
+    if sources := [source for source in primary.sources if source not in outdated]:
+        return f"{primary.key} replicates from {sources[0]}"
+    tops = {_top_of(member.key, situation.snapshot) for member in responding if member.sources} - outdated
     if tops and primary.key not in tops:
         return f"the replicas of its cluster replicate from {', '.join(map(str, sorted(tops)))}"
     return ""

@@ -53,6 +53,20 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
     return ""
 
 
+def is_outdated(situation: Situation, server: Instance) -> bool:
+    """Return whether a former primary may lack transactions of the published one, so that its return would lose them.
+
+    Replicas can follow it without any decision: one was down during the failover, or a power cut has restored their
+    channels, which MariaDB does not sync. No record would state that loss, so a silent primary counts as having more.
+    """
+    primary = situation.snapshot.instances.get(situation.failed)
+    if primary is None or server.key not in (situation.former_primaries or ()):
+        return False
+    if server.server_uuid == primary.server_uuid or server.sources or server.group is not None:
+        return False
+    return not primary.reading.last_check_valid or bool(why_abandons(situation, server))
+
+
 def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidSet]:
     """Return the primary's transactions that a server has not executed, by the reachable member that has them.
 
@@ -108,13 +122,20 @@ def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, c
     state = target.mariadb_gtid_state
     logged = f"{state.binlog_state},{state.replica_position}" if state else ""
     has = newest_by_server(f"{logged},{target.executed_gtid_set}")
+    # A server that was made from a backup knows only the newest writer of a domain. Its own writes prove nothing.
+    copied = {origin: number for origin, number in has.items() if origin[1] != target.server_id}
+    copied |= newest_by_server(state.replica_position if state else "")
     relayed = ",".join(channel.received_gtid_set for channel in holder.channels)
     replicated = holder.key == primary.key or holder.sources == (primary.key,)
     errant_writers = {member.server_id for member in cluster}
     lacking = []
-    for (domain, writer), last in newest_by_server(f"{holder.executed_gtid_set},{relayed}").items():
-        # A server that was made from a backup knows only the newest writer of a domain.
-        in_domain = max((number for (other, _), number in has.items() if other == domain), default=0)
+    newest = newest_by_server(f"{holder.executed_gtid_set},{relayed}")
+    if holder.key == primary.key and holder.sources and holder.mariadb_gtid_state:
+        # A transaction of its source replaces its own in the position.
+        written = newest_by_server(holder.mariadb_gtid_state.binlog_state)
+        newest = {origin: number for origin, number in written.items() if origin[1] == primary.server_id} | newest
+    for (domain, writer), last in newest.items():
+        in_domain = max((number for (other, _), number in copied.items() if other == domain), default=0)
         reached = has.get((domain, writer), in_domain)
         if last > reached and (writer == primary.server_id or (replicated and writer not in errant_writers)):
             lacking.append(f"{domain}-{writer}-{reached + 1}-{last}")
