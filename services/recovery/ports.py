@@ -177,7 +177,7 @@ class Executor(Protocol):
     async def is_as_started(self, instance: Instance) -> bool | None:
         """Return whether a server's read-only state, on or off, is its startup value.
 
-        False: it was changed on the running server. None: the server does not report it.
+        False: it was changed on the running server, or the server does not report it. None: it does not respond.
         """
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:

@@ -142,8 +142,7 @@ def returned_primaries(
     former: dict[str, PublishedPrimary] = {}
     for primary in primaries.values():
         if primary.former and _leads(snapshot.at(primary.endpoint)):
-            former.update({former.server_uuid: primary for former in primary.former if former.server_uuid})
-            former.pop(primary.server_uuid, None)
+            former.update(dict.fromkeys(sorted(primary.former_uuids), primary))
     for server_uuid, present in former.items():
         named = snapshot.at(present.endpoint)
         for instance in _with_uuid(snapshot, server_uuid):
@@ -167,17 +166,30 @@ def locked_out_primaries(
         present, former = primaries.get(recovery.cluster_id), snapshot.instances.get(recovery.failed)
         if record.open or present is None or former is None or present.epoch != recovery.epoch:
             continue
-        began, seen, uptime = recovery.start_time, former.reading.last_seen_time, former.uptime
+        began = recovery.start_time
         locked_out = former.reading.last_check_valid and former.read_only is True and not former.channels_in_use
         if recovery.last_step(StepKind.LOCK_OUT) is None or not locked_out:
             continue
         fenced = fenced_time(former.key, records)
-        same_process = began and seen and uptime is not None and seen - uptime < began
         if began is None or (fenced is not None and fenced >= began):
             continue
         primary = snapshot.at(present.endpoint)
-        if same_process or (primary is not None and primary.leads and extra_of(former, primary)):
+        if _started_before(former, began) or (primary is not None and primary.leads and extra_of(former, primary)):
             yield present, former
+
+
+def is_unfenced(former: Instance, records: Collection[Record]) -> bool:
+    """Return whether a server has been neither restarted nor fenced since a recovery replaced it."""
+    about = (record.recovery for record in records if record.recovery.failed == former.key)
+    promotions = (recovery for recovery in about if recovery.epoch and recovery.successor != former.key)
+    began = max((promotion.start_time for promotion in promotions if promotion.start_time), default=None)
+    fenced = fenced_time(former.key, records)
+    return began is not None and _started_before(former, began) and (fenced is None or fenced < began)
+
+
+def _started_before(server: Instance, time: datetime) -> bool:
+    seen_time = server.reading.last_seen_time
+    return seen_time is not None and server.uptime is not None and seen_time - server.uptime < time
 
 
 def _with_uuid(snapshot: TopologySnapshot, server_uuid: str) -> list[Instance]:
@@ -204,13 +216,15 @@ def without_writer(
             may_have_moved = present.read_only is True
         else:
             may_have_moved = any(replica.reading.last_check_valid for replica in snapshot.direct_replicas(present.key))
-        uuids = {former.server_uuid for former in primary.former if former.server_uuid} - {primary.server_uuid}
         writers = tuple(
             server
-            for uuid in sorted(uuids)
+            for uuid in sorted(primary.former_uuids)
             for server in _with_uuid(snapshot, uuid)
             if server.takes_writes
-            and (is_outdated(primary, server) or (may_have_moved and not _is_followed(snapshot, server)))
+            and (
+                (may_have_moved and not _is_followed(snapshot, server))
+                or (not server.sources and is_outdated(primary, server))
+            )
         )
         if may_have_moved or writers:
             yield primary, writers
@@ -355,8 +369,9 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, primaries: Mapp
         if not _is_other_of_pair(finding, primary, present) or _others_read(snapshot, finding.instance, present.key):
             return ""  # Its replicas need another source; or an operator moved the role back to it.
         return f"{present.key}, its co-primary, is the primary, and no other server replicates from {finding.instance}"
-    uuids = {former.server_uuid for former in primary.former if former.server_uuid}
-    if finding.server_uuid in uuids or finding.instance in {former.endpoint for former in primary.former}:
+    if finding.server_uuid in primary.former_uuids or finding.instance in {
+        former.endpoint for former in primary.former
+    }:
         return f"{finding.instance} is a former primary: {primary.endpoint} took over in epoch {primary.epoch}"
     if _leads(present):
         return f"{primary.endpoint} is the primary of this cluster and is writable"

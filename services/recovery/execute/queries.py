@@ -111,17 +111,17 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
     return with_sources(state, session.servers())
 
 
-def is_as_started(session: FencedSession, instance: Instance) -> bool | None:
+def is_as_started(session: FencedSession, instance: Instance) -> bool:
     """Return whether a server's read-only state, on or off, is its startup value.
 
-    False: a statement changed it on the running server. None: the server does not report it.
+    False: a statement changed it on the running server, or the server does not report it.
     """
     select = select_origins(session.dialect)
     try:
         origins = session.query(select)[0] if select else ()
     except (PrivilegeMissing, StatementFailed):
-        return None
-    return not any(is_set_by_hand(str(row["origin"])) for row in origins) if origins else None
+        return False
+    return bool(origins) and not any(is_set_by_hand(str(row["origin"])) for row in origins)
 
 
 def read_settings(session: FencedSession, instance: Instance) -> Instance:

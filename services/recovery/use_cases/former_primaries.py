@@ -28,6 +28,7 @@ from services.recovery.core.directory import (
     absent_formers,
     deserted_primaries,
     is_present,
+    is_unfenced,
     locked_out_primaries,
     returned_primaries,
     without_writer,
@@ -115,7 +116,9 @@ class FormerPrimaries:
 
     def is_outdated(self, primary: PublishedPrimary, server: Instance) -> bool:
         """Return whether a server must not replace a primary: that may lose transactions, and no operator chose it."""
-        return server.key not in self._chosen and is_outdated(self._node.situation(primary.endpoint), server)
+        if server.server_uuid not in primary.former_uuids or server.key in self._chosen:
+            return False
+        return is_outdated(self._node.situation(primary.endpoint), server)
 
     def _reconcile_cluster(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
         """Handle a cluster whose primary is not writable, at most once per pause."""
@@ -185,17 +188,18 @@ class FormerPrimaries:
         return planned if planned.chosen else None
 
     async def _fence_without_primary(self, primary: PublishedPrimary, writers: tuple[Instance, ...]) -> None:
-        """Fence former primaries that started writable, although the current primary is not writable either."""
+        """Fence former primaries that no operator has made writable, although the primary is not writable either."""
         present = self._state.snapshot.instances.get(primary.endpoint, Instance(primary.endpoint))
         # An operator may have made it read-only to move the role.
         is_demoted = present.reading.last_check_valid and not await self._node.executor.is_as_started(present)
         for instance in writers:
             is_as_started = await self._node.executor.is_as_started(instance)
+            if is_as_started or is_unfenced(instance, self._state.records_about(primary.cluster_id, instance.key)):
+                if not is_demoted and not self._is_left_alone(primary, instance):
+                    await self._fence(primary, instance)
             # A fence changes the startup value too, and discovery's reading may be older than it.
-            if is_as_started is False and (await self._node.executor.read(instance)).writable:
+            elif is_as_started is False and (await self._node.executor.read(instance)).writable:
                 self._chosen.add(instance.key)
-            elif is_as_started and not is_demoted and not self._is_left_alone(primary, instance):
-                await self._fence(primary, instance)
 
     def _after_restart(self, primary: PublishedPrimary) -> Recovery | None:
         """Return the recovery of a read-only primary: it is reopened, or replaced if it has lost transactions."""

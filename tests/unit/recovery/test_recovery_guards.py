@@ -214,13 +214,21 @@ def with_log(server: Instance, position: str, replicated: str, logged: str) -> I
 
 FORMER, RUNNING = replica("a", 90, channels=()), primary(reading=READ)
 MARIADB_FORMER = mariadb_replica("a", server_id=7, channels=())
-FOLLOWING = mariadb_primary(reading=READ, channels=mariadb_replica("x", 0, source=A, received_gtid_set="").channels)
+CHANNELS = mariadb_replica("x", 0, source=A, io_state=ThreadState.ON, received_gtid_set="").channels
+FOLLOWING = mariadb_primary(reading=READ, channels=CHANNELS)
 FOLLOWING = with_log(FOLLOWING, "0-7-120", "0-7-120", "0-1-100,0-7-120")
 DIVERGED = with_log(MARIADB_FORMER, "0-7-120", "", "0-1-90,0-7-120")
+RECEIVING: dict[str, Any] = {"source": A, "io_state": ThreadState.ON}
+NEWER = f"{gtids(100)},{FORMER.server_uuid}:1"
+READ_LATER = replace(RUNNING, executed_gtid_set=NEWER, channels=replica("x", **RECEIVING).channels)
 OUTDATED: dict[str, tuple[list[Instance], bool]] = {
     "it lacks transactions": ([RUNNING, FORMER], True),
     "it has everything": ([RUNNING, replica("a", channels=())], False),
     "a silent primary may have more": ([primary(), replica("a", channels=())], True),
+    "it is a co-primary that is behind": ([RUNNING, replica("a", 90, read_only=False, co_primary=True)], True),
+    "its replica was read later": ([READ_LATER, replica("a", channels=())], False),
+    "it has lost its own transactions": ([replace(RUNNING, executed_gtid_set=NEWER), replica("a", channels=())], True),
+    "a replica has more of the primary": ([RUNNING, replica("b", 110, **RECEIVING), replica("a", channels=())], True),
     "it is a replica": ([primary(), replica("a", 90)], False),
     "its group decides": ([primary(), replace(FORMER, group=GroupState("group"))], False),
     "it is the primary at another endpoint": ([primary(), replace(FORMER, server_uuid=uuid(1))], False),

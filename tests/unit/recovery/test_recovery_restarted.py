@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -16,9 +17,10 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, ServerSettings
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import Node, quiet, running
+from tests.support.recovery.node import Node, past_failover, quiet, running
 from tests.support.recovery.topologies import (
     CLUSTER,
+    NOW,
     READ,
     UNREADABLE,
     P,
@@ -91,6 +93,41 @@ async def test_former_primary_is_fenced_while_replicas_wait_for_a_dead_primary()
         node.app.consider()
         assert (await node.closed()).kind is RecoveryKind.FORMER_PRIMARY
         assert fleet.servers[P].read_only
+
+
+DEAD = replace(RESTARTED, read_only=False, reading=UNREADABLE)
+LEFT_BEHIND = replica("b", io_state=ThreadState.ON)
+REPLACED = replace(past_failover(), recovery=replace(past_failover().recovery, start_time=NOW - timedelta(minutes=1)))
+
+
+@pytest.mark.parametrize(
+    ("former", "is_set_by_hand", "is_published"),
+    [
+        pytest.param(replace(FORMER, uptime=timedelta(seconds=5)), False, False, id="started writable"),
+        pytest.param(FORMER, True, False, id="writable since its own promotion"),
+        pytest.param(replace(FORMER, uptime=timedelta(seconds=5)), True, True, id="made writable after its start"),
+        pytest.param(replace(FORMER, server_uuid=uuid(8)), True, True, id="another installation at its address"),
+    ],
+)
+async def test_only_an_operator_replaces_a_silent_primary_with_a_former_one(
+    former: Instance, is_set_by_hand: bool, is_published: bool
+) -> None:
+    fleet = FakeFleet(DEAD, LEFT_BEHIND, former)
+    async with running(Node(fleet)) as node:
+        node.executor.set_by_hand = {P} if is_set_by_hand else set()
+        node.node_state.note_record(REPLACED)
+        node.consensus.primaries[CLUSTER] = replace(ENTRY, publish_time=NOW - timedelta(minutes=1))
+        node.node_state.change_primaries([node.consensus.primaries[CLUSTER]], first=True)
+
+        def published() -> bool:
+            return node.node_state.primaries[CLUSTER].endpoint == P
+
+        def is_decided() -> bool:
+            node.app.consider()
+            return published() or bool(fleet.servers[P].read_only)
+
+        await eventually(is_decided, within=5)
+        assert published() is is_published
 
 
 def why_not_reopened(*servers: Instance) -> str:

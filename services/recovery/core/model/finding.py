@@ -134,6 +134,11 @@ class PublishedPrimary:
     publish_time: datetime | None = None
     recovery_id: str = ""
 
+    @property
+    def former_uuids(self) -> set[str]:
+        """The server UUIDs of the other servers that were the primary before."""
+        return {former.server_uuid for former in self.former} - {"", self.server_uuid}
+
 
 @dataclass(frozen=True, slots=True)
 class ConsensusLeader:

@@ -131,7 +131,7 @@ def why_role_moved(situation: Situation) -> str:
     A channel from an outdated former primary is no evidence that the role has moved.
     """
     primary, responding = situation.primary, [member for member in situation.cluster if not silence(member)]
-    outdated = {member.key for member in responding if is_outdated(situation, member)}
+    outdated = {member.key for member in responding if not member.sources and is_outdated(situation, member)}
     if sources := [source for source in primary.sources if source not in outdated]:
         return f"{primary.key} replicates from {sources[0]}"
     tops = {_top_of(member.key, situation.snapshot) for member in responding if member.sources} - outdated

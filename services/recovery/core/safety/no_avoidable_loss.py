@@ -62,9 +62,17 @@ def is_outdated(situation: Situation, server: Instance) -> bool:
     primary = situation.snapshot.instances.get(situation.failed)
     if primary is None or server.key not in (situation.former_primaries or ()):
         return False
-    if server.server_uuid == primary.server_uuid or server.sources or server.group is not None:
+    if server.server_uuid == primary.server_uuid or server.group is not None:
         return False
-    return not primary.reading.last_check_valid or bool(why_abandons(situation, server))
+    if not primary.reading.last_check_valid:
+        return not server.sources
+    # A replica that was read later than the server has transactions of it that its own reading lacks.
+    return any(
+        lacking.without_uuids([server.server_uuid])
+        if isinstance(lacking, MysqlGtidSet) and instance_of(situation.snapshot, holder).replicating
+        else lacking
+        for holder, lacking in abandoned(situation, server).items()
+    )
 
 
 def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidSet]:
