@@ -14,7 +14,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _FENCED_WITHIN: Final = timedelta(minutes=1)
-"""A former primary that is not read-only this long after its restart belongs to an operator, or the nodes do not pass
+"""A former primary that is not fenced this long after its restart belongs to an operator, or the nodes do not pass
 its gate, as behind NAT."""
 
 
@@ -50,7 +50,8 @@ def gate_of(server: Instance, running_for: timedelta | None, *, is_replaced: boo
     may_start_writable = is_replaced and not (server.read_only and server.sources)
     if running_for is None:
         return Gate.CLOSE if may_start_writable or is_failing_over else Gate.OPEN
-    is_fenced = server.reading.last_check_valid and server.read_only and not server.takes_writes
+    binds_all = server.super_read_only or server.tx_read_only  # `read_only` exempts privileged accounts.
+    is_fenced = server.reading.last_check_valid and server.read_only and binds_all and not server.takes_writes
     is_awaited = may_start_writable and not is_fenced and running_for < _FENCED_WITHIN
     return Gate.KEEP if is_failing_over or is_awaited else Gate.OPEN
 

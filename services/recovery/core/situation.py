@@ -191,11 +191,12 @@ class Situation:
     @property
     def primary_has_ended(self) -> bool:
         """Whether the process of the primary is known to have ended, or a fencing hook has isolated it."""
-        return (
-            self.is_fenced_from_outside
-            or self.failed in self.ended
-            or self.primary.reading.error_number == errno.ECONNREFUSED
-        )
+        return self.is_fenced_from_outside or self.process_ended
+
+    @property
+    def process_ended(self) -> bool:
+        """Whether the process of the primary is known to have ended: any that responds later is another one."""
+        return self.failed in self.ended or self.primary.reading.error_number == errno.ECONNREFUSED
 
     @property
     def cluster(self) -> tuple[Instance, ...]:

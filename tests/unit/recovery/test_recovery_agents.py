@@ -165,8 +165,14 @@ def test_a_silent_primary_is_killed_only_if_a_replica_could_replace_it(ignored: 
 )
 def test_gate(read_only: bool, running_s: int | None, is_replaced: bool, is_failing_over: bool, gate: Gate) -> None:
     running_for = None if running_s is None else timedelta(seconds=running_s)
-    server = primary(read_only=read_only, reading=READ)
+    server = primary(read_only=read_only, super_read_only=read_only, reading=READ)
     assert gate_of(server, running_for, is_replaced=is_replaced, is_failing_over=is_failing_over) is gate
+
+
+@pytest.mark.parametrize(("tx_read_only", "gate"), [(False, Gate.KEEP), (True, Gate.OPEN)])
+def test_gate_stays_closed_while_privileged_accounts_could_write(tx_read_only: bool, gate: Gate) -> None:
+    server = primary(read_only=True, tx_read_only=tx_read_only, reading=READ)
+    assert gate_of(server, timedelta(seconds=5), is_replaced=True, is_failing_over=False) is gate
 
 
 HOLDS, LACKS = AgentReport(virtual_ips={"10.0.0.9": True}), AgentReport(virtual_ips={"10.0.0.9": False})

@@ -36,9 +36,10 @@ CASES = [
     pytest.param(BOUND, anew(False), (NEVER, POSSIBLY, ""), id="started anew, wrote nothing"),
     pytest.param(BOUND, anew(True), ("", ALL, ""), id="started anew and took writes"),
     pytest.param(BOUND, anew(None), ("", POSSIBLY, NEVER), id="started anew, writes not known"),
-    pytest.param(BOUND, SAME, (NEVER, POSSIBLY, ""), id="woke up and was fenced before its time-out"),
+    pytest.param(replace(BOUND, process_ended=False), SAME, (NEVER, POSSIBLY, ""), id="fenced before its timeout"),
+    pytest.param(BOUND, SAME, ("", ALL, ""), id="restarted before the failover found the bound"),
     pytest.param(
-        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER, process_ended=True),
+        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), SOON, FAILED_OVER),
         SAME,
         ("", ALL, ""),
         id="gave up waiting",

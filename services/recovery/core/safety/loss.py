@@ -137,7 +137,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
     most = received if shows_waiting_commits(situation) else union(last, received)
-    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, now, has_ended)
+    bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(most), until, now, situation.process_ended)
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
 
@@ -405,7 +405,8 @@ def _why_bound_ends(
     if history.uptime is None or history.fenced_time is None or acknowledged.found_time is None:
         return "it is not known whether it restarted since its failover", False
     started = history.fenced_time - history.uptime
-    has_restarted = started > acknowledged.found_time
+    # A supervisor may start the next process before the failover has found the bound.
+    has_restarted = acknowledged.process_ended or started > acknowledged.found_time
     ended = started if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and ended >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
