@@ -179,12 +179,15 @@ def locked_out_primaries(
 
 
 def is_unfenced(former: Instance, records: Collection[Record]) -> bool:
-    """Return whether a server has been neither restarted nor fenced since a recovery replaced it."""
-    about = (record.recovery for record in records if record.recovery.failed == former.key)
-    promotions = (recovery for recovery in about if recovery.epoch and recovery.successor != former.key)
-    began = max((promotion.start_time for promotion in promotions if promotion.start_time), default=None)
+    """Return whether the last attempt to fence a server did not succeed, and it has not restarted since.
+
+    The origin of its `read_only` then proves nothing: its own promotion has set it, or the attempt, which MariaDB
+    reports as the origin even if the statement fails.
+    """
+    fences = (record.recovery.last_step(StepKind.FENCE, former.key) for record in records)
+    attempted = max((fence.start_time for fence in fences if fence and fence.start_time), default=None)
     fenced = fenced_time(former.key, records)
-    return began is not None and _started_before(former, began) and (fenced is None or fenced < began)
+    return attempted is not None and _started_before(former, attempted) and (fenced is None or fenced < attempted)
 
 
 def _started_before(server: Instance, time: datetime) -> bool:

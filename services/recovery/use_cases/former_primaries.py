@@ -125,8 +125,10 @@ class FormerPrimaries:
         if (record := self._state.open_record(primary.cluster_id)) is not None:
             if record.recovery.kind.attaches and self._is_check_due(primary) and self._after_restart(primary):
                 self._recoveries.preempt(primary.cluster_id, f"{PREEMPTED_BY}{primary.endpoint}", promotes=True)
+            promoted = self._manual.successor(primary, self._state.snapshot, utc_now())
             for instance in writers:
-                if not self._is_left_alone(primary, instance):
+                is_chosen = instance.key in self._chosen or (promoted is not None and promoted.key == instance.key)
+                if not is_chosen and not self._is_left_alone(primary, instance):
                     self._recoveries.note_return(instance)
             return
         if not self._is_check_due(primary):
@@ -195,7 +197,7 @@ class FormerPrimaries:
         for instance in writers:
             is_as_started = await self._node.executor.is_as_started(instance)
             if is_as_started or is_unfenced(instance, self._state.records_about(primary.cluster_id, instance.key)):
-                if not is_demoted and not self._is_left_alone(primary, instance):
+                if not is_demoted and self._is_fence_due(primary, instance):
                     await self._fence(primary, instance)
             # A fence changes the startup value too, and discovery's reading may be older than it.
             elif is_as_started is False and (await self._node.executor.read(instance)).writable:

@@ -85,6 +85,26 @@ async def test_a_virtual_ip_follows_the_directory_and_a_gate_holds_a_restarted_p
         await eventually(is_reported, within=40)
 
 
+async def test_a_gate_holds_privileged_clients_until_a_read_only_former_primary_is_fenced() -> None:
+    layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
+    async with deploy(layout) as sites:
+        await sites.run_agents(sites.servers)
+        first = await sites.primary()
+        await sites.require("status")
+        await first.kill()
+        await successor_of(sites, first)
+        await sites.require("setting set recoveries off --reason test")
+        start_time = time.time()
+        await first.start()
+        await sites.require(f"discover {first}")
+        with pytest.raises(AssertionError):
+            await eventually(lambda: reaches(sites, first.host.address, first), within=4, retry_on=SQL_ERRORS)
+
+        await sites.require("setting set recoveries on --reason test")
+        await eventually(lambda: reaches(sites, first.host.address, first), within=30, retry_on=SQL_ERRORS)
+        assert [write for write in sites.ledger.since(start_time) if write.server == first.endpoint] == []
+
+
 async def test_a_firewall_before_the_rescue_port_is_reported_in_advance() -> None:
     async with deploy(Layout("firewall", "p@dc1 -> r1@dc2", Flavor.MARIADB)) as sites:
         primary = await sites.primary()

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.plan import LossState, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -97,7 +97,8 @@ async def test_former_primary_is_fenced_while_replicas_wait_for_a_dead_primary()
 
 DEAD = replace(RESTARTED, read_only=False, reading=UNREADABLE)
 LEFT_BEHIND = replica("b", io_state=ThreadState.ON)
-REPLACED = replace(past_failover(), recovery=replace(past_failover().recovery, start_time=NOW - timedelta(minutes=1)))
+MISSED = Step(1, StepKind.FENCE, P, state=StepState.FAILED, start_time=NOW - timedelta(minutes=1))
+REPLACED = replace(past_failover(), recovery=replace(past_failover().recovery, steps=(MISSED,)))
 
 
 @pytest.mark.parametrize(
