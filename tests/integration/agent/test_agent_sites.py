@@ -93,15 +93,15 @@ async def test_a_gate_holds_privileged_clients_until_a_read_only_former_primary_
         await sites.require("status")
         await first.kill()
         await successor_of(sites, first)
-        await sites.require("setting set recoveries off --reason test")
+        await sites.require(f"policy set {CLUSTER} --no-rejoin-automatically --reason test")
         start_time = time.time()
-        await first.start()
+        start = asyncio.create_task(first.start())  # Its own check must pass the gate too.
         await sites.require(f"discover {first}")
         with pytest.raises(AssertionError):
             await eventually(lambda: reaches(sites, first.host.address, first), within=4, retry_on=SQL_ERRORS)
 
-        await sites.require("setting set recoveries on --reason test")
-        await eventually(lambda: reaches(sites, first.host.address, first), within=30, retry_on=SQL_ERRORS)
+        await sites.require(f"rejoin {first}")
+        await start
         assert [write for write in sites.ledger.since(start_time) if write.server == first.endpoint] == []
 
 
