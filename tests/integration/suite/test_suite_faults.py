@@ -76,25 +76,6 @@ async def test_replica_promoted_by_hand_stays_the_only_writer() -> None:
 
 
 @pytest.mark.mariadb
-async def test_failover_adopts_a_former_primary_that_was_promoted_by_hand() -> None:
-    async with deploy(Layout("asynchronous", flavor=Flavor.MARIADB)) as sites:
-        former, primary, sibling = sites.servers
-        await sites.require(f"switchover {CLUSTER} --to {primary} --reason test")
-        await sites.require("setting set recoveries off --reason test")
-        await primary.kill()
-
-        async def is_dead() -> bool:
-            return "dead-primary" in (await sites.command("blockers")).out
-
-        await eventually(is_dead, within=20)
-        await former.promote()
-        await sites.require(f"discover {former}")
-        await sites.require("setting set recoveries on --reason test")
-        await first_failover(sites)
-        assert [await server.variable("read_only") for server in (former, sibling)] == ["0", "1"]
-
-
-@pytest.mark.mariadb
 async def test_privileged_clients_stop_writing_to_a_primary_that_restarts_beside_one_promoted_by_hand() -> None:
     layout = Layout("privileged", flavor=Flavor.MARIADB, option_file=OptionFile.ALL_READ_ONLY, privileged_clients=True)
     async with deploy(layout) as sites:

@@ -147,6 +147,23 @@ async def test_lock_out_that_was_carried_out_after_its_timeout_is_followed_by_th
         await eventually(lambda: StepKind.FENCE in node.executor.commands[before:], within=5)
 
 
+async def test_running_failover_does_not_fence_a_former_primary_that_an_operator_has_promoted() -> None:
+    promoted = replica("a", read_only=False, channels=())
+    fleet = FakeFleet(primary(), promoted, replica("b"))
+    fleet.dead.add(P)
+    async with running(Node(fleet)) as node:
+        node.executor.set_by_hand, node.executor.hold_before = {promoted.key}, StepKind.FREEZE
+        node.node_state.change_primaries([entry(primary(), promoted)], first=True)
+        await quiet(node)
+        node.find()
+        await eventually(lambda: node.executor.holding, within=5)
+        await quiet(node)
+        node.executor.go_on.set()
+        failover = await node.closed()
+    assert failover.last_step(StepKind.FENCE, promoted.key) is None
+    assert failover.successor == promoted.key
+
+
 async def test_hung_primary_that_is_heard_late_is_left_alone_if_it_was_promoted_again() -> None:
     async with running(Node(dead_primary())) as node:
         node.executor.answers.clear()
