@@ -28,7 +28,10 @@ async def test_call_that_brings_a_trace_is_told_step_by_step_and_others_are_not(
             return '"name": "propose"' in member.output
 
         await eventually(told, within=30, message=lambda: member.output[-3000:])
-        names = re.findall(r'^    "name": "(.*)"', member.output, re.MULTILINE)
+        spans = re.findall(r'^    "name": "(.*)",\s+"context": {\s+"trace_id": "0x(\w+)"', member.output, re.MULTILINE)
+        # One read in a hundred begins a trace, and the wait for a leader repeats one.
+        sampled = {trace_id for name, trace_id in spans if name.endswith("/GetStatus")}
+        names = [name for name, trace_id in spans if trace_id not in sampled]
         assert sorted(names) == [
             "/primacy.consensus.v1.LeaseService/Acquire",
             "apply",
@@ -37,7 +40,7 @@ async def test_call_that_brings_a_trace_is_told_step_by_step_and_others_are_not(
             "replicate",
         ]
         traces = set(re.findall(r'"trace_id": "0x(\w+)"', member.output))
-        assert traces == {TRACE_ID}
+        assert traces - sampled == {TRACE_ID}
 
 
 async def test_collector_gets_spans_and_metrics_over_otlp(tmp_path: Path) -> None:
