@@ -174,7 +174,7 @@ def locked_out_primaries(
         if began is None or (fenced is not None and fenced >= began):
             continue
         primary = snapshot.at(present.endpoint)
-        if _started_before(former, began) or (primary is not None and primary.leads and extra_of(former, primary)):
+        if former.started_before(began) or (primary is not None and primary.leads and extra_of(former, primary)):
             yield present, former
 
 
@@ -187,12 +187,7 @@ def is_unfenced(former: Instance, records: Collection[Record]) -> bool:
     fences = (record.recovery.last_step(StepKind.FENCE, former.key) for record in records)
     attempted = max((fence.start_time for fence in fences if fence and fence.start_time), default=None)
     fenced = fenced_time(former.key, records)
-    return attempted is not None and _started_before(former, attempted) and (fenced is None or fenced < attempted)
-
-
-def _started_before(server: Instance, time: datetime) -> bool:
-    seen_time = server.reading.last_seen_time
-    return seen_time is not None and server.uptime is not None and seen_time - server.uptime < time
+    return attempted is not None and former.started_before(attempted) and (fenced is None or fenced < attempted)
 
 
 def _with_uuid(snapshot: TopologySnapshot, server_uuid: str) -> list[Instance]:
@@ -297,8 +292,7 @@ class ManualPromotions:
         if promotion is None or promotion.epoch != entry.epoch or now > promotion.seen_time + _JUST_RESTARTED:
             return None
         primary, promoted = instance_of(snapshot, entry.endpoint), instance_of(snapshot, promotion.instance)
-        seen_time, uptime = primary.reading.last_seen_time, primary.uptime
-        has_restarted = seen_time is not None and uptime is not None and seen_time - uptime > promotion.lost_time
+        has_restarted = primary.started_after(promotion.lost_time)
         return promoted if promoted.leads and (primary.reading.has_failed or has_restarted) else None
 
     def forget(self, cluster_id: str) -> None:
@@ -372,9 +366,8 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, primaries: Mapp
         if not _is_other_of_pair(finding, primary, present) or _others_read(snapshot, finding.instance, present.key):
             return ""  # Its replicas need another source; or an operator moved the role back to it.
         return f"{present.key}, its co-primary, is the primary, and no other server replicates from {finding.instance}"
-    if finding.server_uuid in primary.former_uuids or finding.instance in {
-        former.endpoint for former in primary.former
-    }:
+    endpoints = {former.endpoint for former in primary.former}
+    if finding.server_uuid in primary.former_uuids or finding.instance in endpoints:
         return f"{finding.instance} is a former primary: {primary.endpoint} took over in epoch {primary.epoch}"
     if _leads(present):
         return f"{primary.endpoint} is the primary of this cluster and is writable"

@@ -156,8 +156,7 @@ def awaited_servers(situation: Situation) -> list[Instance]:
 
 def is_disturbed(situation: Situation, server: Instance) -> bool:
     """Return whether a server has restarted, or a recovery has changed its role, since the remembered state."""
-    seen_time, since = server.reading.last_seen_time, situation.policy.remembered.read_time.ToDatetime(UTC)
-    has_restarted = seen_time is not None and server.uptime is not None and seen_time - server.uptime > since
+    has_restarted = server.started_after(situation.policy.remembered.read_time.ToDatetime(UTC))
     return has_restarted or server.key in situation.policy.reassigned
 
 

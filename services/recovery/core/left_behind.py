@@ -100,10 +100,8 @@ def _is_due(server: Instance, absence: Sequence[Record], now: datetime) -> bool:
 
 def _has_restarted(server: Instance, absence: Sequence[Record]) -> bool:
     """Return whether a server has started since it was left behind."""
-    seen_time, left_time = server.reading.last_seen_time, absence[0].recovery.start_time or absence[0].close_time
-    if seen_time is None or left_time is None or server.uptime is None:
-        return False
-    return seen_time - server.uptime > left_time
+    left_time = absence[0].recovery.start_time or absence[0].close_time
+    return left_time is not None and server.started_after(left_time)
 
 
 def _is_changed_by_hand(server: Instance, primary: InstanceKey, absence: Sequence[Record]) -> bool:

@@ -238,6 +238,20 @@ class Instance(Value, frozen=True):
         return () if self.channels_left_over else self.channels
 
     @property
+    def start_time(self) -> datetime | None:
+        """When the process that was last read had started, to about a second; None = not known."""
+        seen_time = self.reading.last_seen_time
+        return None if seen_time is None or self.uptime is None else seen_time - self.uptime
+
+    def started_before(self, time: datetime) -> bool:
+        """Return whether that process is known to be older than a time."""
+        return self.start_time is not None and self.start_time < time
+
+    def started_after(self, time: datetime) -> bool:
+        """Return whether that process is known to be younger than a time."""
+        return self.start_time is not None and self.start_time > time
+
+    @property
     def stalled(self) -> bool:
         """Whether its commits waited for a frozen or full disk when it was last probed successfully."""
         return self.commit_wait is not None and self.commit_wait.cause.is_failure

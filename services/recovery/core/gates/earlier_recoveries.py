@@ -338,16 +338,9 @@ def both_are_meant_to_write(former: Instance, present: Instance, records: Collec
         return True
     if not (_receives_from(former, present.key) and _receives_from(present, former.key)):
         return False
-    last_seen, uptime = former.reading.last_seen_time, former.uptime
     read_only, promoted = (_last(kinds, former.key, records) for kinds in (_READ_ONLY, _WRITABLE))
     fenced_last = read_only is not None and (promoted is None or promoted < read_only)
-    if (
-        last_seen is not None
-        and uptime is not None
-        and read_only is not None
-        and fenced_last
-        and last_seen - uptime < read_only
-    ):
+    if read_only is not None and fenced_last and former.started_before(read_only):
         return True
     replaced = [record for record in records if record.recovery.failed == former.key and record.recovery.state.promoted]
     newest = max(replaced, key=lambda record: record.log_index, default=None)

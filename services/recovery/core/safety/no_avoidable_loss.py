@@ -155,11 +155,10 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
 
     The wait starts when the failover became possible: after a power cut, that is the start of the candidate.
     """
-    failure_time, read_time = situation.primary.reading.last_seen_time, candidate.reading.last_seen_time
+    failure_time = situation.primary.reading.last_seen_time
     if not situation.automatic or not loss.gtid_set or failure_time is None:
         return ""
-    start_time = read_time - candidate.uptime if read_time and candidate.uptime is not None else failure_time
-    until = max(failure_time, start_time) + situation.policy.replica_wait
+    until = max(failure_time, candidate.start_time or failure_time) + situation.policy.replica_wait
     holders = [
         str(replica.key)
         for replica in situation.snapshot.direct_replicas(situation.failed)
