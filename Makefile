@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate mutants chaos faults fuzz release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate-raft mutants chaos faults fuzz release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -160,13 +160,13 @@ bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|ana
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 
-simulate: SECONDS ?= 8
-simulate: setup ## Simulate whole Raft groups: make simulate SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]
-	@$(PYTHON) -m tests.simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
+simulate-raft: SECONDS ?= 8
+simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]
+	@$(PYTHON) -m tests.raft_simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
 
 mutants: setup ## Break each clause of recovery's guards and each rule of consensus once; a test must fail
 	@$(PYTHON) -m tests.simulation.guard_mutants
-	@$(PYTHON) -m tests.simulation.mutants
+	@$(PYTHON) -m tests.raft_simulation.mutants
 
 chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUTES=5 [SEED=1], or until KILLS=500
 	@$(PYTHON) -m tests.chaos --minutes $(MINUTES) $(if $(KILLS),--kills $(KILLS)) --seed $(SEED)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from tests.simulation.world import World
+    from tests.raft_simulation.world import World
 
 CLUSTERS = ("shop", "mail")
 INSTANCES_EACH = 2

@@ -24,7 +24,7 @@ from services.consensus.core.raft.replication import Replication
 from services.consensus.core.raft.transfer import Transfers
 from services.consensus.core.state.lease_table import LeaseTable
 from services.consensus.core.state.rows import Change
-from tests.simulation.defect import Defect
+from tests.raft_simulation.defect import Defect
 
 # Elections.
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.defect import Defect
-from tests.simulation.failure import SimulationFailure
-from tests.simulation.mutants import MUTANTS, Mutant, judge
-from tests.simulation.seed_runs import Plan, Total, run_one, run_seeds
-from tests.simulation.weights import Suite
-from tests.simulation.world import run_seed
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.failure import SimulationFailure
+from tests.raft_simulation.mutants import MUTANTS, Mutant, judge
+from tests.raft_simulation.seed_runs import Plan, Total, run_one, run_seeds
+from tests.raft_simulation.weights import Suite
+from tests.raft_simulation.world import run_seed
 
 FAULT_SECONDS = {Suite.BARE: 0.6, Suite.FULL: 1.0, Suite.DRIFT: 1.0}
 
@@ -41,7 +41,7 @@ def test_seed_of_an_earlier_mistake_stays_good(suite: Suite, seed: int, seconds:
     ],
 )
 def test_invariants_hold_under_faults_and_the_group_recovers(suite: Suite, first: int, count: int) -> None:
-    """Run twice as many seeds as it takes to find each defect that is planted below; `make simulate` runs thousands."""
+    """Run twice as many seeds as it takes to find each defect planted below; `make simulate-raft` runs thousands."""
     for outcome in run_seeds(Plan(FAULT_SECONDS[suite], suite, trail=50), range(first, first + count)):
         assert not outcome.failure, outcome.failure
 
@@ -107,6 +107,8 @@ def test_every_defect_has_a_killer() -> None:
 
 
 def test_failure_names_its_seed_and_how_to_replay_it() -> None:
-    with pytest.raises(SimulationFailure, match=r"python -m tests\.simulation --suite bare .*--from 1 ") as failure:
+    with pytest.raises(
+        SimulationFailure, match=r"python -m tests\.raft_simulation --suite bare .*--from 1 "
+    ) as failure:
         run_seed(1, 6.0, Defect.ACK_BEFORE_FSYNC, suite=Suite.BARE)
     assert failure.value.rule == "I6"

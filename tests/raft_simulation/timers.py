@@ -10,11 +10,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from services.consensus.core.raft.model import MILLISECOND, CoreSettings
-from tests.simulation.weights import Suite
+from tests.raft_simulation.weights import Suite
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 SHARE: Final = 1 / 5
 """Of the seeds in which operators change timers."""

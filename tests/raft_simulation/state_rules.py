@@ -24,8 +24,8 @@ from services.consensus.core.state.machine import RECOVERY_LEASE, EntryResult
 from services.shared.runtime.errors import DomainError
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 BOOTSTRAP_INDEX = 1
 

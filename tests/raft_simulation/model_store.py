@@ -8,7 +8,7 @@ from services.consensus.core.raft.model import MILLISECOND, START, Entry, HardSt
 from services.consensus.core.state.machine import Mark
 from services.consensus.ports import StoreBroken, StoredState
 from services.consensus.store_writes import Install, StoreWrite
-from tests.simulation.rows_in_memory import StateRows
+from tests.raft_simulation.rows_in_memory import StateRows
 
 BLANK: Final = Mark()
 

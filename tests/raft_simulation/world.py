@@ -29,24 +29,24 @@ from services.consensus.core.raft.model import (
 )
 from services.consensus.core.state.commands import Command, decode_entry
 from services.consensus.core.state.machine import EntryResult, Machine, Mark
-from tests.simulation.checker import Checker
-from tests.simulation.clients import Clients, Load
-from tests.simulation.defect import Defect
-from tests.simulation.disk import Disk
-from tests.simulation.failure import SimulationFailure
+from tests.raft_simulation.checker import Checker
+from tests.raft_simulation.clients import Clients, Load
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.disk import Disk
+from tests.raft_simulation.failure import SimulationFailure
+from tests.raft_simulation.liveness import demand_liveness
+from tests.raft_simulation.model_store import ModelStore
+from tests.raft_simulation.nemesis import Nemesis
+from tests.raft_simulation.network import Network
+from tests.raft_simulation.node import Node
+from tests.raft_simulation.operators import Operators, member_of
+from tests.raft_simulation.process import Reply
+from tests.raft_simulation.recorded_disk import RecordedDisk
+from tests.raft_simulation.recorded_store import RecordedStore
+from tests.raft_simulation.recording_vfs import can_record
+from tests.raft_simulation.timers import Timers
+from tests.raft_simulation.weights import Suite, draw_weights
 from tests.simulation.fleet import Fleet
-from tests.simulation.liveness import demand_liveness
-from tests.simulation.model_store import ModelStore
-from tests.simulation.nemesis import Nemesis
-from tests.simulation.network import Network
-from tests.simulation.node import Node
-from tests.simulation.operators import Operators, member_of
-from tests.simulation.process import Reply
-from tests.simulation.recorded_disk import RecordedDisk
-from tests.simulation.recorded_store import RecordedStore
-from tests.simulation.recording_vfs import can_record
-from tests.simulation.timers import Timers
-from tests.simulation.weights import Suite, draw_weights
 
 REAL_STORES = 1 / 20
 """Share of the seeds whose members have their real store on a real file."""

@@ -8,7 +8,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
-    from tests.simulation.world import World
+    from tests.raft_simulation.world import World
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.model import reached_by
-from tests.simulation.weights import Suite
+from tests.raft_simulation.weights import Suite
 
 if TYPE_CHECKING:
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
     from tests.simulation.fleet import Statement
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
 
 
 class LeaseRules:

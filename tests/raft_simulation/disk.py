@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from services.consensus.core.raft.model import BootState
 from services.consensus.ports import StoredState
 from services.consensus.store_writes import StoreWrite
-from tests.simulation.model_store import ModelStore
+from tests.raft_simulation.model_store import ModelStore
 
 
 @dataclass(slots=True)

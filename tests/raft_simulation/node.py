@@ -32,17 +32,17 @@ from services.consensus.core.raft.outputs import (
 from services.consensus.core.state.machine import Mark
 from services.consensus.core.state.rows import REQUESTS, Change
 from services.consensus.store_writes import Install, StoreWrite
-from tests.simulation.defect import Defect
-from tests.simulation.defective_core import DefectiveCore, new_machine, waits_for_disk
-from tests.simulation.disk import Disk
-from tests.simulation.executor import Executor
-from tests.simulation.network import Transfer
-from tests.simulation.process import Fate, Reply
-from tests.simulation.rows_in_memory import StateRows, Tables
-from tests.simulation.waiters import Waiters
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.defective_core import DefectiveCore, new_machine, waits_for_disk
+from tests.raft_simulation.disk import Disk
+from tests.raft_simulation.executor import Executor
+from tests.raft_simulation.network import Transfer
+from tests.raft_simulation.process import Fate, Reply
+from tests.raft_simulation.rows_in_memory import StateRows, Tables
+from tests.raft_simulation.waiters import Waiters
 
 if TYPE_CHECKING:
-    from tests.simulation.world import World
+    from tests.raft_simulation.world import World
 
 TICK = Tick()
 DIGEST_EVERY = 256

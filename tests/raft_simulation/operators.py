@@ -16,11 +16,11 @@ from services.consensus.core.raft.events import (
     UpdateMember,
 )
 from services.consensus.core.raft.model import MILLISECOND, NO_MEMBER, Configuration, MemberKind, RaftMember
-from tests.simulation.process import NOT_DONE, Answer, Fate, Pause, Process, Reply, Script
+from tests.raft_simulation.process import NOT_DONE, Answer, Fate, Pause, Process, Reply, Script
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 MAX_MEMBERS = 7
 MIN_VOTERS = 2

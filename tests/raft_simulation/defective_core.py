@@ -13,8 +13,8 @@ from services.consensus.core.raft.messages import AppendAck, Message, VoteRespon
 from services.consensus.core.raft.model import NO_MEMBER, BootState, CoreSettings
 from services.consensus.core.state.machine import Machine, Mark
 from services.consensus.core.state.rows import Row
-from tests.simulation.defect import Defect
-from tests.simulation.defective_parts import CONFIGURATIONS, ELECTIONS, FOLLOWING, LEADING, LEASES, AbaAccepted
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.defective_parts import CONFIGURATIONS, ELECTIONS, FOLLOWING, LEADING, LEASES, AbaAccepted
 
 
 def waits_for_disk(defect: Defect, message: Message) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.consensus.core.raft.model import MILLISECOND
-from tests.simulation.weights import Weights
+from tests.raft_simulation.weights import Weights
 
 
 class SimulationFailure(Exception):
@@ -18,8 +18,8 @@ class SimulationFailure(Exception):
         """Say what broke, and how to see it again."""
         seconds = weights.fault_time / (1000 * MILLISECOND)
         replay = (
-            f"python -m tests.simulation --suite {weights.suite.value} --seconds {seconds:g} --seeds 1 --from {seed} "
-            "--trail 400"
+            f"python -m tests.raft_simulation --suite {weights.suite.value} --seconds {seconds:g} --seeds 1 "
+            f"--from {seed} --trail 400"
         )
         story = "\n  ".join(trail)
         super().__init__(f"{rule} at {at_ms} ms: {facts}\n  {story}\nseed {seed}; replay: {replay}")

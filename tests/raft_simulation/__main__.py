@@ -1,4 +1,4 @@
-"""Run seeds: `python -m tests.simulation --seeds N [--from K]`."""
+"""Run seeds: `python -m tests.raft_simulation --seeds N [--from K]`."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import argparse
 import sys
 import time
 
-from tests.simulation.defect import Defect
-from tests.simulation.seed_runs import Plan, Total, run_seeds
-from tests.simulation.weights import Suite
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.seed_runs import Plan, Total, run_seeds
+from tests.raft_simulation.weights import Suite
 
 
 def main() -> int:
     """Run the seeds the command line names; print each failure, and one line in the end."""
-    parser = argparse.ArgumentParser(prog="python -m tests.simulation")
+    parser = argparse.ArgumentParser(prog="python -m tests.raft_simulation")
     parser.add_argument("--seeds", type=int, default=100, help="how many seeds")
     parser.add_argument("--from", type=int, default=1, dest="first", help="first seed")
     parser.add_argument("--seconds", type=float, default=8.0, help="virtual seconds with faults in each run")

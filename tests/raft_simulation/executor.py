@@ -25,13 +25,13 @@ from services.consensus.core.state.commands import (
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.machine import RECOVERY_LEASE
 from services.consensus.core.state.recovery_record import RecoveryRecord, StepRecord
-from tests.simulation.defect import Defect
-from tests.simulation.process import NOT_DONE, Answer, Fate, Pause, Process, Reply, Script
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.process import NOT_DONE, Answer, Fate, Pause, Process, Reply, Script
 
 if TYPE_CHECKING:
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
     from tests.simulation.fleet import Instance
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
 
 MARGIN = 20 * MILLISECOND
 """What F4 wants left of the lease."""

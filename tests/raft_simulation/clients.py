@@ -14,12 +14,12 @@ from services.consensus.core.state.machine import Machine
 from tests.proof.history import History
 from tests.proof.linearizability import SearchTooLarge, check
 from tests.proof.models import Read, Write
-from tests.simulation.process import NOT_DONE, Answer, Fate, Pause, Process, Reply, Script
-from tests.simulation.registers import ClientRegister, DirectoryRegister, SettingRegister, scratch
+from tests.raft_simulation.process import NOT_DONE, Answer, Fate, Pause, Process, Reply, Script
+from tests.raft_simulation.registers import ClientRegister, DirectoryRegister, SettingRegister, scratch
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 TRIES = 4
 SCRATCH_SHARE = 0.3

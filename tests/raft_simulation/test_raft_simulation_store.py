@@ -11,8 +11,8 @@ from services.consensus.ports import StoredState
 from tests.contract.store import test_contract_store as contract
 from tests.contract.store import test_contract_store_snapshot as snapshots
 from tests.contract.store.conftest import BOOTED
-from tests.simulation.model_store import ModelStore
-from tests.simulation.world import BOOTSTRAP
+from tests.raft_simulation.model_store import ModelStore
+from tests.raft_simulation.world import BOOTSTRAP
 
 
 class ModelDatabase:

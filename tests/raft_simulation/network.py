@@ -10,11 +10,11 @@ from services.consensus.core.raft.messages import AppendAck, AppendRequest, Hear
 from services.consensus.core.raft.model import MILLISECOND, LogMark
 from services.consensus.core.raft.outputs import Outgoing
 from services.consensus.core.state.machine import Mark
-from tests.simulation.rows_in_memory import Tables
+from tests.raft_simulation.rows_in_memory import Tables
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 MAX_FAILURES = 12
 """Chunks of one snapshot that may be lost before its sender gives up."""

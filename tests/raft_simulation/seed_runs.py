@@ -10,10 +10,10 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
-from tests.simulation.defect import Defect
-from tests.simulation.failure import SimulationFailure
-from tests.simulation.weights import Suite
-from tests.simulation.world import RunResult, run_seed
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.failure import SimulationFailure
+from tests.raft_simulation.weights import Suite
+from tests.raft_simulation.world import RunResult, run_seed
 
 REPEAT_EVERY = 100
 """Every so many seeds one is run twice, and must leave the same trace."""

@@ -17,11 +17,11 @@ from services.consensus.core.raft.model import (
     majority,
 )
 from services.consensus.core.raft.outputs import Outgoing, Output
-from tests.simulation.member_log import MemberLog, Voters
+from tests.raft_simulation.member_log import MemberLog, Voters
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 BOOTSTRAP = LogMark(1, 1)
 

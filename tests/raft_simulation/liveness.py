@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from services.consensus.core.raft.model import MILLISECOND
-from tests.simulation.process import Fate, Reply
+from tests.raft_simulation.process import Fate, Reply
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 LONGEST_PAUSE = 3000 * MILLISECOND
 PROBES = 20

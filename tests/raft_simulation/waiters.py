@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 from services.consensus.core.raft.model import Entry
 from services.consensus.core.raft.outputs import ProposalOutcome, ProposalResult, ReadOutcome, ReadResult
 from services.consensus.core.state.machine import EntryResult, Machine
-from tests.simulation.process import NOT_DONE, UNKNOWN, Fate, Reply
+from tests.raft_simulation.process import NOT_DONE, UNKNOWN, Fate, Reply
 
 if TYPE_CHECKING:
-    from tests.simulation.world import World
+    from tests.raft_simulation.world import World
 
 
 class Waiters:

@@ -13,13 +13,13 @@ from services.consensus.core.state.machine import Mark
 from services.consensus.store_writes import StoreWrite
 from tests.contract.store.conftest import entries
 from tests.contract.store.power_cut import Call
-from tests.simulation.model_store import ModelStore
-from tests.simulation.operators import member_of
-from tests.simulation.recorded_disk import RecordedDisk
-from tests.simulation.recorded_store import RecordedStore
-from tests.simulation.recording_vfs import can_record
-from tests.simulation.weights import Suite
-from tests.simulation.world import BOOTSTRAP, has_real_stores, run_seed
+from tests.raft_simulation.model_store import ModelStore
+from tests.raft_simulation.operators import member_of
+from tests.raft_simulation.recorded_disk import RecordedDisk
+from tests.raft_simulation.recorded_store import RecordedStore
+from tests.raft_simulation.recording_vfs import can_record
+from tests.raft_simulation.weights import Suite
+from tests.raft_simulation.world import BOOTSTRAP, has_real_stores, run_seed
 
 pytestmark = pytest.mark.skipif(not can_record(), reason="this Python hides its SQLite: nothing can be recorded")
 

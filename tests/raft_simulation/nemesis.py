@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from services.consensus.core.raft.model import MILLISECOND, RaftRole, StoreHealth
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 
 class Nemesis:

@@ -1,4 +1,4 @@
-"""One defect per rule, and who kills it: `python -m tests.simulation.mutants`.
+"""One defect per rule, and who kills it: `python -m tests.raft_simulation.mutants`.
 
 A killer is the script of the core that is named, or the simulator: the first seed that breaks an invariant. A rule
 whose defect survives has no test.
@@ -18,11 +18,11 @@ from pathlib import Path
 
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState, CoreSettings
-from tests.simulation.core_checks import refuses_notice_from_before_a_truncation
-from tests.simulation.defect import Defect
-from tests.simulation.defective_core import DefectiveCore, waits_for_disk
-from tests.simulation.seed_runs import Plan, run_one
-from tests.simulation.weights import Suite
+from tests.raft_simulation.core_checks import refuses_notice_from_before_a_truncation
+from tests.raft_simulation.defect import Defect
+from tests.raft_simulation.defective_core import DefectiveCore, waits_for_disk
+from tests.raft_simulation.seed_runs import Plan, run_one
+from tests.raft_simulation.weights import Suite
 from tests.unit.consensus import core_script
 from tests.unit.consensus.core_script import NewCore, Script, parse, run_block
 
@@ -146,7 +146,7 @@ def judge_all(mutants: Sequence[Mutant], max_seeds: int, jobs: int) -> list[Verd
 
 def main() -> int:
     """Print the table; exit 1 when a mutant survives."""
-    parser = argparse.ArgumentParser(prog="python -m tests.simulation.mutants")
+    parser = argparse.ArgumentParser(prog="python -m tests.raft_simulation.mutants")
     parser.add_argument("--seeds", type=int, default=MAX_SEEDS, help="seeds a mutant must survive to be free")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--only", type=Defect, choices=list(Defect), action="append", help="these defects only")

@@ -23,7 +23,7 @@ from services.consensus.store.loading import StoreIdentity
 from services.consensus.store.store import SqlStore, StoreOptions, open_store
 from services.consensus.store_writes import StoreWrite, merge_writes
 from tests.contract.store.power_cut import Call, apply_call, files_after
-from tests.simulation.recording_vfs import recording_vfs
+from tests.raft_simulation.recording_vfs import recording_vfs
 
 GROUP_ID = "0a8b5b3e-0000-4000-8000-000000000021"
 DATABASE, LOG, ACKNOWLEDGED = "consensus.db", "consensus.db-wal", "acknowledged"

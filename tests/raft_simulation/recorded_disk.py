@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 
 from services.consensus.ports import StoredState
 from services.consensus.store_writes import StoreWrite
-from tests.simulation.disk import Disk
-from tests.simulation.model_store import ModelStore
-from tests.simulation.recorded_store import Files, RecordedStore, transactions
-from tests.simulation.rows_in_memory import content_of
+from tests.raft_simulation.disk import Disk
+from tests.raft_simulation.model_store import ModelStore
+from tests.raft_simulation.recorded_store import Files, RecordedStore, transactions
+from tests.raft_simulation.rows_in_memory import content_of
 
 
 class RecordedDisk(Disk):

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 from services.consensus.core.raft.messages import TimeoutNow
 from services.consensus.core.raft.model import BootState, Entry, LogMark
 from services.consensus.core.raft.outputs import Outgoing, Output
-from tests.simulation.lease_rules import LeaseRules
-from tests.simulation.raft_rules import RaftRules
-from tests.simulation.state_rules import StateRules
+from tests.raft_simulation.lease_rules import LeaseRules
+from tests.raft_simulation.raft_rules import RaftRules
+from tests.raft_simulation.state_rules import StateRules
 
 if TYPE_CHECKING:
-    from tests.simulation.node import Node
-    from tests.simulation.world import World
+    from tests.raft_simulation.node import Node
+    from tests.raft_simulation.world import World
 
 
 class Checker:
