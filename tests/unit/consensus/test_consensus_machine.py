@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec import msgpack
 
@@ -33,7 +33,8 @@ from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.shared.runtime.errors import StaleFencingToken
-from tests.support.machine_script import GRANT, Script
+from tests.support.machine_script import GRANT, Script, origin
+from tests.support.registry_commands import set_cluster_name
 
 
 @pytest.fixture
@@ -192,6 +193,13 @@ def test_first_primary_that_was_found_stays_when_another_is_found(script: Script
     assert script.changes == ()
 
 
+def test_watch_gets_a_new_name_that_arrived_in_a_snapshot(script: Script) -> None:
+    primary = script.apply(publishing())
+    watched_index = script.index
+    script.apply(set_cluster_name(origin("q2"), "c1", "store"))
+    assert list(script.restarted().machine.directory.changed_since(watched_index)) == [primary]
+
+
 TOKENS = st.integers(1, 30)
 RECOVERIES = st.sampled_from(["r1", "r2", "r3", "r4"])
 CLUSTERS = st.sampled_from(["c1", "c2"])
@@ -248,6 +256,13 @@ def test_commands_survive_the_log(command: Command) -> None:
 
 @settings(max_examples=200)
 @given(HISTORIES)
+@example(
+    [
+        (GRANT, True, 0, 0),
+        (PublishPrimary("q1", 1, "c1", "shop", "db1", 3306, "u", ""), True, 0, 0),
+        (PublishPrimary("q2", 1, "c2", "shop", "db1", 3306, "u", ""), True, 0, 0),
+    ]
+).via("two clusters with the same alias and server")
 def test_any_history_keeps_the_invariants(history: list[tuple[Command | None, bool, int, int]]) -> None:
     script, twin = Script(), Script()
     tokens: list[int] = []
@@ -273,7 +288,9 @@ def test_any_history_keeps_the_invariants(history: list[tuple[Command | None, bo
         for index in range(machine.mark.applied_index + 1):
             recoveries = [each for each in machine.journal.all() if each.newest_index > index]
             assert list(machine.journal.changed_since(index)) == recoveries, "a watch misses nothing"
-            primaries = {each for each in machine.directory.all() if each.log_index > index}
+            # Rows do not tell when a cluster lost its name, so an older watch gets all primaries of a loaded machine.
+            forgotten = machine is not script.machine and index < machine.mark.applied_index
+            primaries = {primary for primary in machine.directory.all() if forgotten or primary.log_index > index}
             assert set(machine.directory.changed_since(index)) == primaries
 
     assert tokens == sorted(set(tokens)), "I9: tokens grow"

@@ -80,15 +80,16 @@ class Restore(Record, frozen=True):
 class PrimaryDirectory:
     """The primaries of all clusters."""
 
-    def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
+    def __init__(self, rows: Mapping[str, Iterable[Any]], applied_index: int = 0) -> None:
+        """Load the rows of the state after the entry `applied_index`."""
         self._restore = next((Restore.from_row(*row) for _, *row in rows.get(RESTORES, ())), Restore())
         self._primaries: dict[str, PublishedPrimary] = {}
         self._unconfirmed: dict[str, PublishedPrimary] = {}
         for primary in (PublishedPrimary.from_row(*row) for row in rows.get(PRIMARIES, ())):
             entries = self._unconfirmed if primary.log_index < self._restore.log_index else self._primaries
             entries[primary.cluster_id] = primary
-        newest = max((primary.log_index for primary in self._primaries.values()), default=0)
-        self._changes: ChangeIndex[str] = ChangeIndex(known_from=newest)
+        # The rows do not tell when a cluster was renamed.
+        self._changes: ChangeIndex[str] = ChangeIndex(known_from=applied_index)
 
     def get(self, cluster_id: str) -> PublishedPrimary | None:
         return self._primaries.get(cluster_id)

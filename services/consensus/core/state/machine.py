@@ -134,7 +134,7 @@ class Machine:
         self.mark = mark
         self.leases = LeaseTable(LeaseGrant.from_row(*row) for row in rows.get(LEASES, ()))
         self.journal = Journal(_recoveries(rows))
-        self.directory = PrimaryDirectory(rows)
+        self.directory = PrimaryDirectory(rows, mark.applied_index)
         self.registry = Registry(rows)
         self.group = GroupTable(rows)
         self.replacements = ReplacementTable(rows)
