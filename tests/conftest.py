@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import gc
+import importlib
 import os
+import pkgutil
 from collections.abc import AsyncIterator
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
+import services
 from services.shared.runtime.values import CONFIG_VARIABLE
 from tests.support.lab import Lab
 
 # How long an example takes says more about the machine than about the code.
-settings.register_profile("primacy", deadline=None)
-settings.load_profile("primacy")
+_SEARCH = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False, database=None)
+settings.register_profile("search", _SEARCH)  # For `make search`.
+settings.register_profile("fixed", _SEARCH, derandomize=True)
+settings.load_profile("fixed")
 
 os.environ[CONFIG_VARIABLE] = ""  # primacy may be installed on this machine.
 gc.disable()
@@ -29,10 +34,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item in unit_tests)
 
 
-def pytest_collection_finish() -> None:
+def pytest_collection_finish(session: pytest.Session) -> None:
     """Keep the garbage collector from examining 6,000 tests again and again: it takes half the time of short ones."""
+    if any(item.get_closest_marker("hypothesis") for item in session.items):
+        _import_services()
     gc.freeze()
     gc.enable()
+
+
+def _import_services() -> None:
+    """Import all modules: Hypothesis draws constants of imported ones, which must not depend on the order of tests."""
+    for module in pkgutil.walk_packages(services.__path__, "services."):
+        if ".migrations." not in module.name:  # Only Alembic can load them.
+            importlib.import_module(module.name)
 
 
 @pytest.fixture

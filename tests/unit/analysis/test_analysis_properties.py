@@ -107,7 +107,6 @@ READINGS = st.sampled_from([good_reading(3), failed_reading(3), failed_reading(3
 FORGOTTEN = st.sampled_from(["reading", "threads", "lag"])
 
 
-@settings(deadline=None)
 @given(SUBJECTS, replica_lists())
 def test_at_most_one_rule_decides_and_it_is_the_first_that_holds(subject: Instance, replicas: list[Instance]) -> None:
     rules = trace(instance_facts(subject, replicas, LIMITS))
@@ -116,7 +115,6 @@ def test_at_most_one_rule_decides_and_it_is_the_first_that_holds(subject: Instan
     assert kind_to_proto(verdict(subject, replicas, LIMITS)) == (deciding or [kind_to_proto(K.NO_PROBLEM)])[0]
 
 
-@settings(deadline=None)
 @given(SUBJECTS, replica_lists())
 def test_counts_keep_their_bounds(subject: Instance, replicas: list[Instance]) -> None:
     counts = instance_facts(subject, replicas, LIMITS).counts
@@ -125,14 +123,12 @@ def test_counts_keep_their_bounds(subject: Instance, replicas: list[Instance]) -
     assert max(counts.lagging, counts.delayed, counts.downtimed) <= counts.replicas
 
 
-@settings(deadline=None)
 @given(PRIMARIES, replica_lists().flatmap(lambda replicas: st.tuples(st.just(replicas), st.permutations(replicas))))
 def test_order_of_replicas_does_not_matter(subject: Instance, orders: tuple[list[Instance], list[Instance]]) -> None:
     first, second = orders
     assert instance_facts(subject, first, LIMITS) == instance_facts(subject, second, LIMITS)
 
 
-@settings(deadline=None)
 @given(SUBJECTS, replica_lists(), st.randoms(use_true_random=False))
 def test_order_of_instances_in_a_snapshot_does_not_matter(
     subject: Instance, replicas: list[Instance], random: st.DataObject
@@ -150,7 +146,6 @@ def findings(instances: Sequence[Instance]) -> tuple[object, ...]:
     return analyst.findings()
 
 
-@settings(deadline=None)
 @given(SUBJECTS, replica_lists(), st.data())
 def test_order_of_observations_does_not_matter(
     subject: Instance, replicas: list[Instance], data: st.DataObject
@@ -168,7 +163,6 @@ def test_order_of_observations_does_not_matter(
     assert found[0] == found[1]
 
 
-@settings(deadline=None)
 @given(SUBJECTS, replica_lists())
 def test_an_unrelated_healthy_instance_changes_nothing(subject: Instance, replicas: list[Instance]) -> None:
     stranger = replace(a_primary(), key=InstanceKey("stranger", 3306), server_uuid="s", cluster_id="c9")
@@ -177,7 +171,6 @@ def test_an_unrelated_healthy_instance_changes_nothing(subject: Instance, replic
     assert findings(instances) == findings([*instances, stranger, follower])
 
 
-@settings(deadline=None)
 @given(PRIMARIES, replica_lists(), FORGOTTEN, st.data())
 def test_an_unknown_fact_of_a_replica_raises_no_count(
     subject: Instance, replicas: list[Instance], what: str, data: st.DataObject
@@ -190,7 +183,6 @@ def test_an_unknown_fact_of_a_replica_raises_no_count(
     assert after.lagging <= before.lagging
 
 
-@settings(deadline=None)
 @given(SILENT_PRIMARIES, replica_lists(), FORGOTTEN, st.data())
 def test_an_unknown_fact_of_a_replica_never_clears_a_silent_primary(
     subject: Instance, replicas: list[Instance], what: str, data: st.DataObject
@@ -203,7 +195,6 @@ def test_an_unknown_fact_of_a_replica_never_clears_a_silent_primary(
         assert after.name.startswith("DEAD")
 
 
-@settings(deadline=None)
 @given(replica_lists().filter(bool), FORGOTTEN, st.data())
 def test_an_unknown_fact_of_a_replica_never_clears_a_silent_intermediate(
     replicas: list[Instance], what: str, data: st.DataObject
@@ -217,7 +208,6 @@ def test_an_unknown_fact_of_a_replica_never_clears_a_silent_intermediate(
         assert after.name.startswith("DEAD")
 
 
-@settings(deadline=None)
 @given(SUBJECTS, replica_lists(), st.data())
 def test_judging_everything_anew_finds_the_same(
     subject: Instance, replicas: list[Instance], data: st.DataObject
@@ -233,7 +223,7 @@ def test_judging_everything_anew_finds_the_same(
     assert analyst.differences(START) == ()
 
 
-@settings(deadline=None, max_examples=200)
+@settings(max_examples=200)
 @given(PRIMARIES, replica_lists(), FORGOTTEN, st.data())
 def test_a_primary_that_ceases_to_have_a_finding_with_an_unknown_fact_has_a_notice(
     subject: Instance, replicas: list[Instance], what: str, data: st.DataObject
@@ -254,7 +244,6 @@ def _forget_one(replicas: list[Instance], what: str, data: st.DataObject) -> lis
     return [forget(replica, what) if number == index else replica for number, replica in enumerate(replicas)]
 
 
-@settings(deadline=None)
 @given(replica_lists(), st.floats(0, 1000))
 def test_a_primary_a_healthy_replica_hears_from_is_never_dead(replicas: list[Instance], silence: float) -> None:
     memory = Memory()
@@ -265,7 +254,6 @@ def test_a_primary_a_healthy_replica_hears_from_is_never_dead(replicas: list[Ins
     assert found in {K.UNREACHABLE_PRIMARY, K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS}
 
 
-@settings(deadline=None)
 @given(st.floats(0, 100), st.floats(0, 1), st.floats(0.01, 30))
 def test_silence_is_only_found_beyond_what_the_period_allows(silence: float, latency: float, period: float) -> None:
     memory = Memory()

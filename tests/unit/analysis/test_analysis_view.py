@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from services.analysis.core.model import TopologyDelta
@@ -28,7 +28,6 @@ DELTAS = st.builds(
 )
 
 
-@settings(deadline=None)
 @given(st.lists(DELTAS, max_size=8))
 def test_indexes_agree_with_the_instances(deltas: list[TopologyDelta]) -> None:
     view = TopologyView()

@@ -105,7 +105,7 @@ HISTORIES = st.one_of(
 """Of one kind each: commands that have nothing to do with one another find nothing."""
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(HISTORIES, st.booleans())
 def test_order_in_which_rows_are_read_changes_nothing(history: list[tuple[Command, int]], backwards: bool) -> None:
     """A1, A4."""

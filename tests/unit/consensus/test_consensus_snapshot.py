@@ -12,7 +12,7 @@ from itertools import cycle, islice
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from services.consensus.core.raft.model import RaftMember, configuration_of
@@ -30,7 +30,6 @@ from services.consensus.core.state.snapshot import (
 GROUP = "5f0c"
 MARK = Mark(70, 3, 1_000, b"\x00\xffdigest", configuration_of([RaftMember(1, "a", "db1"), RaftMember(2)], 5), 9)
 
-unhurried = settings(suppress_health_check=[HealthCheck.too_slow])
 values = st.one_of(st.none(), st.integers(-(2**63), 2**64), st.text(max_size=8), st.binary(max_size=8))
 
 
@@ -78,7 +77,6 @@ def _requests(count: int, result: str = "{}") -> list[Row]:
     return [(f"{number:06}", b"\x80fingerprint", number, 1_000 + number, result) for number in range(count)]
 
 
-@unhurried
 @given(tables_of_rows(), st.randoms(use_true_random=False))
 def test_what_is_framed_is_read_back_in_key_order(tables: dict[str, list[Row]], rng: random.Random) -> None:
     shuffled = {name: rng.sample(rows, len(rows)) for name, rows in tables.items()}
@@ -87,14 +85,12 @@ def test_what_is_framed_is_read_back_in_key_order(tables: dict[str, list[Row]], 
     assert reader.tables == {name: tables.get(name, []) for name in SHAPES}
 
 
-@unhurried
 @given(tables_of_rows(), st.randoms(use_true_random=False))
 def test_equal_states_give_equal_bytes(tables: dict[str, list[Row]], rng: random.Random) -> None:
     shuffled = {name: rng.sample(rows, len(rows)) for name, rows in tables.items()}
     assert _encoded(shuffled) == _encoded(tables)
 
 
-@unhurried
 @given(tables_of_rows(), st.data())
 def test_damage_is_refused_or_makes_no_difference(tables: dict[str, list[Row]], data: st.DataObject) -> None:
     """Deflate pads its last byte with bits that mean nothing; nothing else is beyond the hash."""
