@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate-raft mutants chaos faults fuzz release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate-raft mutants chaos faults fuzz search release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -38,8 +38,9 @@ COMPOSE ?= docker compose
 # is there survives kill -9 as on a disk.
 SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/null | tail -n 1)" -gt 8000000 2>/dev/null \
   && echo /dev/shm || echo /tmp))
-PYTEST = $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
-VERSIONS ?= mysql-8.0 mysql-8.4 mysql-9.7 mariadb-10.11 mariadb-11.8
+# With a fixed seed of hashes, sets have the same order in every run.
+PYTEST = PYTHONHASHSEED=0 $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
+VERSIONS ?= mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
 
 help: ## List what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
@@ -180,6 +181,12 @@ faults: setup default-lab ## Random faults in three sites, as root: make faults 
 fuzz: MINUTES = 10
 fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10
 	@$(PYTHON) -m tests.fuzz --minutes $(MINUTES)
+
+search: MINUTES = 10
+search: setup ## Run the property tests on new random examples until one fails: make search MINUTES=10 [TESTS=path]
+	@while (( SECONDS < $(MINUTES) * 60 )); do \
+	  TMPDIR=$(SCRATCH) $(PYTEST) --quiet --exitfirst -m hypothesis --hypothesis-profile search $(TESTS) || exit; \
+	done
 
 NFPM := .cache/nfpm-$(NFPM_VERSION)/nfpm
 

@@ -23,6 +23,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.lab.distribution import default_version
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 from tests.support.recovery.topologies import CLUSTER
 
@@ -33,7 +34,7 @@ VERSIONS = [
         (Flavor.MYSQL, "8.0.21"),  # The last one with the old names of all statements.
         (Flavor.MYSQL, "8.0"),
         (Flavor.MYSQL, "8.4"),
-        (Flavor.MYSQL, "9.7"),
+        (Flavor.MYSQL, "9.7" if default_version(Flavor.MYSQL) == "9.7" else "9.6"),  # CI has no source of 9.7.
         (Flavor.MARIADB, "10.11"),
         (Flavor.MARIADB, "11.8"),
     )

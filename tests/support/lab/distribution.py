@@ -1,7 +1,7 @@
 """Which server software the lab runs, and how to start a program of it.
 
 MySQL 9.7 and both series of MariaDB come from Debian, all other versions of MySQL from conda-forge. Debian has
-MySQL only in its unstable suite, which drops old versions, so 9.7 cannot be the default.
+MySQL only in its unstable suite, which drops old versions, so only `make test-versions` uses 9.7.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ _DEBIAN: Final = {
 }
 _PRODUCT: Final = {Flavor.MYSQL: "MySQL", Flavor.MARIADB: "MariaDB"}
 _DEFAULT: Final = {Flavor.MYSQL: "8.4", Flavor.MARIADB: "10.11"}
-_PINNED: Final = {"8.4": "8.4.2"}
+_PINNED: Final = {"5.7": "5.7.20", "8.0": "8.0.33", "8.4": "8.4.2", "9.6": "9.6.0"}
 _CHOICE: Final = {Flavor.MYSQL: "PRIMACY_LAB_MYSQL", Flavor.MARIADB: "PRIMACY_LAB_MARIADB"}
 """Environment variables that name another default version: `PRIMACY_LAB_MYSQL=8.0 make test`."""
 
 FURTHER_VERSIONS: Final = (
-    (Flavor.MYSQL, "9.7"),
+    (Flavor.MYSQL, "9.6"),
     (Flavor.MYSQL, "8.0"),
     (Flavor.MYSQL, "8.0.21"),
     (Flavor.MYSQL, "5.7"),
@@ -89,6 +89,11 @@ class Distribution:
         return row_of_today(row, self.numbers) if self.flavor is Flavor.MYSQL else row
 
 
+def default_version(flavor: Flavor) -> str:
+    """Return the series or version of tests that name none."""
+    return os.environ.get(_CHOICE[flavor]) or _DEFAULT[flavor]
+
+
 def find_distribution(flavor: Flavor, version: str = "", progress: Progress = lambda line: None) -> Distribution:
     """Return a server of `flavor`, installed into the cache if need be.
 
@@ -99,7 +104,7 @@ def find_distribution(flavor: Flavor, version: str = "", progress: Progress = la
         MissingPrerequisite: This machine cannot install it.
         ServerUnavailable: The installation failed.
     """
-    version = version or os.environ.get(_CHOICE[flavor]) or _DEFAULT[flavor]
+    version = version or default_version(flavor)
     version = _PINNED.get(version, version)
     server = f"{_PRODUCT[flavor]} {version}"
     root = cache_directory() / server.lower().replace(" ", "-")
