@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
@@ -27,6 +26,7 @@ from services.consensus.group_changes import GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.pending import MemberChangeRefused, NotLeading
 from services.consensus.ports import WallClock
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DomainError
 
 log = logging.getLogger(__name__)
@@ -101,7 +101,7 @@ class BackgroundTasks:
             except (DomainError, NotLeading, MemberChangeRefused) as refusal:
                 log.debug("consensus.task_refused", extra={"work": work.__name__, "problem": str(refusal)})
             # All tasks wake at the same time: one wake-up of an idle member costs less than one for each task.
-            await asyncio.sleep(ROUND_S - time.monotonic() % ROUND_S)
+            await asyncio.sleep(ROUND_S - monotonic_s() % ROUND_S)
 
     async def _report_readiness(self) -> None:
         expected = bool(self._app.member().recovery_endpoint)

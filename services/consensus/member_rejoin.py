@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import uuid
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -41,6 +40,7 @@ from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
+from services.shared.runtime.system import new_uuid
 
 log = logging.getLogger(__name__)
 
@@ -233,14 +233,14 @@ class RemoteGroup:
     async def remove(self, member_id: int) -> None:
         """Remove a member; no effect if the id is unknown."""
         async with self._stub(self._leader) as stub:
-            request = pb.RemoveMemberRequest(request_id=str(uuid.uuid4()), member_id=member_id)
+            request = pb.RemoveMemberRequest(request_id=str(new_uuid()), member_id=member_id)
             await stub.RemoveMember(request, timeout=_CHANGE_S, metadata=forwarded_caller())
 
     async def add(self, member: RaftMember) -> None:
         """Add a learner that becomes a voter later; no effect if it exists."""
         async with self._stub(self._leader) as stub:
             request = pb.AddMemberRequest(
-                request_id=str(uuid.uuid4()), member=member_to_proto(member), auto_promote=member.auto_promote
+                request_id=str(new_uuid()), member=member_to_proto(member), auto_promote=member.auto_promote
             )
             await stub.AddMember(request, timeout=_CHANGE_S, metadata=forwarded_caller())
 

@@ -1,27 +1,23 @@
-"""Assembles a member: store, core, state machine, loop, peer connections and both servers."""
+"""A member on its real adapters: store, core, state machine, loop, peer connections and both servers."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import logging
-import secrets
-import time
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from primacy.consensus.v1 import raft_pb2 as pb
 
-from services.consensus.app import ConsensusApp, MemberIdentity
-from services.consensus.background_tasks import BackgroundTasks
+from services.consensus.app import MemberIdentity
+from services.consensus.assemble import ConsensusPorts, assemble
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState
-from services.consensus.core.raft.transfer import TransferPolicy
 from services.consensus.core.state.group import FIRST_GROUP_VERSION, PeerInfo
 from services.consensus.core.state.machine import Machine
-from services.consensus.group_changes import GroupAdministration, GroupChanges
-from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.member_loop import EXIT_HALTED, MemberLoop
 from services.consensus.member_rejoin import Rejoin, RemoteGroup
 from services.consensus.ports import Report, Store, StoredState, TraceObserver
@@ -33,9 +29,11 @@ from services.consensus.tracing import CommandSpans, Trace
 from services.consensus.transport.forward import MethodTable
 from services.consensus.transport.grpc_transport import PeerTransport
 from services.consensus.transport.handshake import group_versions
-from services.shared.runtime.clock import boot_id, boottime_ns
+from services.shared.runtime.clock import boot_id, boottime_ns, wall_clock_ms
 from services.shared.runtime.errors import DomainError
+from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.process import tune_for_latency
+from services.shared.runtime.system import in_thread, random_bits
 
 if TYPE_CHECKING:
     from services.consensus.metrics import MemberMetrics
@@ -98,7 +96,7 @@ class Node:
         spans = None if self._tracing is None else CommandSpans(self._tracing.tracer, boottime_ns, wall_clock_ms)
         if spans is not None:
             observers.append(spans)
-        core = RaftCore(settings.core(), boot, secrets.randbits(63), boottime_ns())
+        core = RaftCore(settings.core(), boot, random_bits(63), boottime_ns())
         self.loop = MemberLoop(
             core,
             Machine(stored.mark, stored.tables, max_group_version=settings.max_group_version),
@@ -130,20 +128,6 @@ class Node:
             adopt=self._adopt_group,
         )
         forwarder = self._transport.forwarder
-        self.app = ConsensusApp(
-            self.loop,
-            MemberIdentity(member.member_id, member.name, stored.server_uuid),
-            commit_s=settings.commit_timeout.total_seconds(),
-            max_group_version=settings.max_group_version,
-            read_index=forwarder.read_index,
-            unreached=self._transport.peers.unreached,
-        )
-        if spans is not None:
-            self.app.answered = (spans.answered,)
-        self._changes = GroupChanges(self.app, drain_s=settings.transfer_drain.total_seconds())
-        administration = GroupAdministration(self.app, self._changes, self._versions)
-        self._holders = holders = LeaseHolders(self.app, ttl_s=settings.session_ttl.total_seconds())
-        readiness = Readiness(nanoseconds(settings.readiness_grace), boottime_ns())
         self._rejoin = Rejoin(
             self.loop,
             RemoteGroup(settings),
@@ -152,28 +136,27 @@ class Node:
             self._replace_store,
             store_replaced=bool(stored.listed_id),
         )
+        ports = ConsensusPorts(
+            loop=self.loop,
+            identity=MemberIdentity(member.member_id, member.name, stored.server_uuid),
+            forward=forwarder.call,
+            read_index=forwarder.read_index,
+            unreached=self._transport.peers.unreached,
+            peer_infos=self._peer_infos,
+            rejoin=self._rejoin,
+            open_channel=partial(open_channel, settings=settings),
+        )
+        self._service = service = assemble(settings, ports)
+        self.app = service.app
+        if spans is not None:
+            self.app.answered = (spans.answered,)
+        service.add_forwarded_servicers(methods.as_server)
         self._api = ApiServer(
             settings,
             self.app,
-            holders,
-            self._changes,
-            administration,
-            self._rejoin,
-            readiness,
-            methods,
-            forwarder,
+            service.api,
+            service.add_audit_records,
             interceptors=() if self._tracing is None else (self._tracing.interceptor(),),
-        )
-        self._upkeep = BackgroundTasks(
-            self.app,
-            holders,
-            self._changes,
-            readiness,
-            TransferPolicy(nanoseconds(settings.preference_stable)),
-            self._peer_infos,
-            wall_clock_ms,
-            auto_promote=settings.auto_promote,
-            version_stable_ns=nanoseconds(settings.version_stable),
         )
         self._writer = StoreWriter(store, self._report, settings.store_fatal.total_seconds())
         self._tasks: list[asyncio.Task[None]] = []
@@ -190,9 +173,9 @@ class Node:
         self.loop.start(self._writer, self._transport)
         await self._transport.start()
         await self._api.start()
-        parts = [self._transport.run(), self._api.keep_health(), self._upkeep.run(), self._rejoin.run()]
+        parts = [self._transport.run(), self._api.keep_health(), self._service.run(), self._rejoin.run()]
         if self._metrics is not None:
-            parts.append(self._metrics.run(self.app, self._holders, self._statistics))
+            parts.append(self._metrics.run(self.app, self._service.holders, self._statistics))
         self._tasks = [run_part(part, self._halt) for part in parts]
         tune_for_latency()
 
@@ -206,7 +189,7 @@ class Node:
             task.cancel()
         await asyncio.wait(self._tasks, timeout=_STOP_GRACE_S)
         await asyncio.gather(self._api.stop(_STOP_GRACE_S), self._transport.stop())
-        if await asyncio.to_thread(self._writer.stop, _FLUSH_S):
+        if await in_thread(self._writer.stop, _FLUSH_S):
             self._store.close()
         if self._tracing is not None:
             self._tracing.close()
@@ -219,7 +202,7 @@ class Node:
             return
         try:
             async with asyncio.timeout(_HANDOVER_S):
-                handover = await self._changes.transfer()
+                handover = await self._service.changes.transfer()
                 await self._await_first_commit(handover.term)
             log.info(
                 "consensus.leadership_transferred", extra={"member": handover.leader and handover.leader.member_id}
@@ -238,9 +221,6 @@ class Node:
         hellos = self._transport.handshake.introductions.items()
         infos = {member_id: PeerInfo(hello.incarnation, group_versions(hello)[1]) for member_id, hello in hellos}
         return {**infos, self.app.identity.member_id: PeerInfo(self._incarnation, self.app.max_group_version)}
-
-    def _versions(self) -> Mapping[int, int]:
-        return {member_id: known.version for member_id, known in self._peer_infos().items()}
 
     def _report(self, report: Report) -> None:
         """Pass a report of the writer's thread to the loop's thread."""
@@ -288,8 +268,3 @@ def run_part(part: Coroutine[Any, Any, None], halt: Callable[[int, str], None]) 
     task = asyncio.ensure_future(part)
     task.add_done_callback(ended)
     return task
-
-
-def wall_clock_ms() -> int:
-    """Return Unix milliseconds (T4)."""
-    return time.time_ns() // 1_000_000

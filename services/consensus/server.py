@@ -2,41 +2,22 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 import grpc
 from google.protobuf.message import Message
-from primacy.consensus.v1 import (
-    audit_pb2_grpc,
-    journal_pb2_grpc,
-    lease_pb2_grpc,
-    primary_pb2_grpc,
-    registry_pb2_grpc,
-    state_pb2_grpc,
-)
-from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
-from primacy.consensus.v1.state_pb2 import AddAuditRecordsRequest
 
-from services.consensus.api.group_server import GroupServicer
-from services.consensus.api.journal_server import AuditServicer, JournalServicer
-from services.consensus.api.lease_server import LeaseServicer
-from services.consensus.api.primary_server import PrimaryServicer
-from services.consensus.api.registry_server import KnownServers, RegistryServicer, replaced_item
-from services.consensus.api.state_server import StateServicer
+from services.consensus.api.registry_server import replaced_item
 from services.consensus.app import ConsensusApp
 from services.consensus.core import errors
-from services.consensus.group_changes import GroupAdministration, GroupChanges
-from services.consensus.lease_holders import LeaseHolders, Readiness
-from services.consensus.member_rejoin import Rejoin
 from services.consensus.settings import ConsensusSettings
-from services.consensus.transport.forward import Forwarder, MethodTable
 from services.consensus.transport.handshake import MemberRemoved, PeerRefused, StoreForgotten, VersionMismatch
-from services.shared.runtime.clock import boot_id
-from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader, NotLeader
-from services.shared.runtime.forwarding import ForwardInterceptor
+from services.shared.runtime.assembly import Api
+from services.shared.runtime.audit_trail import Send
+from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.status import COMMON_ERRORS, ErrorRule, ErrorTable
 
@@ -101,7 +82,6 @@ ERRORS: Final[ErrorTable] = {
 }
 
 
-_ADD_RECORDS: Final = "/primacy.consensus.v1.StateService/AddAuditRecords"
 LEADER_HEALTH: Final = "primacy.leader"
 """Health service name that reports SERVING on the member that leads with a valid lease and is ready."""
 _LOOK_S: Final = 0.25
@@ -116,45 +96,26 @@ class ApiServer:
         self,
         settings: ConsensusSettings,
         app: ConsensusApp,
-        holders: LeaseHolders,
-        changes: GroupChanges,
-        administration: GroupAdministration,
-        rejoin: Rejoin,
-        readiness: Readiness,
-        methods: MethodTable,
-        forwarder: Forwarder,
+        api: Api,
+        add_audit_records: Send,
         interceptors: Sequence[grpc.aio.ServerInterceptor] = (),
     ) -> None:
-        """Build the servicers in their event loop; `methods` receives those that members may call by forwarding."""
+        """Create the server in its event loop; `interceptors` run outside those of the API."""
         self._settings = settings
         self._app = app
         self._stopping = False
         self._led_at = app.loop.read_clock()
-        within_s = settings.commit_timeout.total_seconds()
-        carry_s = max(within_s, settings.transfer_drain.total_seconds() * 2)
         self._server = GrpcServer(
             settings,
-            DOMAIN,
-            ERRORS,
-            SERVICES,
-            interceptors=(*interceptors, ForwardInterceptor(forwarder.carry, carry_s, FORWARDED_SERVICES)),
-            audit=self._replicate,
+            api.domain,
+            api.errors,
+            api.services,
+            interceptors=(*interceptors, *api.interceptors),
+            audit=add_audit_records,
             replaced=partial(replaced_by, app),
             discovery_endpoint=settings.discovery_endpoint,
         )
-        self._audit, self._forwarder = AuditServicer(app), forwarder
-        servers = KnownServers(settings.discovery_endpoint, settings)
-        group = GroupServicer(app, changes, administration, rejoin, settings.configuration())
-        for server in (self._server.grpc, methods.as_server):
-            pb_grpc.add_GroupServiceServicer_to_server(group, server)
-            registry = RegistryServicer(app, servers)  # type: ignore[abstract]  # It adds most methods when it begins.
-            registry_pb2_grpc.add_RegistryServiceServicer_to_server(registry, server)
-            primary_pb2_grpc.add_PrimaryServiceServicer_to_server(PrimaryServicer(app), server)
-            state_pb2_grpc.add_StateServiceServicer_to_server(StateServicer(app, registry, self._audit), server)
-            journal_pb2_grpc.add_JournalServiceServicer_to_server(JournalServicer(app), server)
-            audit_pb2_grpc.add_AuditServiceServicer_to_server(self._audit, server)
-        leases = LeaseServicer(holders, readiness, boot_id())
-        lease_pb2_grpc.add_LeaseServiceServicer_to_server(leases, self._server.grpc)
+        api.add_servicers(self._server.grpc)
 
     def listen(self) -> int:
         """Bind the listener and return its port; errors as in `GrpcServer.listen`."""
@@ -175,7 +136,7 @@ class ApiServer:
                 await self._server.set_all_serving(serving=now[0])
                 await self._server.set_serving(LEADER_HEALTH, serving=now[1])
             # Wake at the same time as the background tasks, which saves wake-ups.
-            await signal.wait_beyond(count, _LOOK_S - time.monotonic() % _LOOK_S)
+            await signal.wait_beyond(count, _LOOK_S - monotonic_s() % _LOOK_S)
 
     async def stop_serving(self) -> None:
         """Report NOT_SERVING, so that clients move away; calls are still answered."""
@@ -186,12 +147,6 @@ class ApiServer:
     async def close_audit(self) -> None:
         """Replicate the records of calls that have ended, while this member can."""
         await self._server.close_audit()
-
-    async def _replicate(self, request: AddAuditRecordsRequest) -> None:
-        try:
-            await self._audit.add(request.records)
-        except NotLeader:
-            await self._forwarder.call(_ADD_RECORDS, request.SerializeToString(), self._app.commit_s)
 
     async def stop(self, grace_s: float) -> None:
         """Refuse new calls, and cancel running ones after the grace period."""

@@ -18,6 +18,7 @@ from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.snapshot import SnapshotReader, SnapshotRefused, encode_snapshot
 from services.consensus.ports import Transport
 from services.consensus.store_writes import Install
+from services.shared.runtime.system import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -105,7 +106,7 @@ class SnapshotInstaller:
             more = reader.read()
         # Takes 0.5 s for 200,000 rows, longer than the election timeout. The data is immutable, so a thread can
         # do it.
-        machine = await asyncio.to_thread(Machine, reader.mark, reader.tables)
+        machine = await in_thread(Machine, reader.mark, reader.tables)
         return _DecodedSnapshot(
             Install(reader.mark, reader.tables), machine, asyncio.get_running_loop().create_future()
         )

@@ -41,6 +41,7 @@ from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
+from services.shared.runtime.system import in_thread
 from services.shared.runtime.watching import Watcher
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
@@ -367,10 +368,10 @@ class HistoryQueries:
             HistoryExpired: The query starts before the oldest stored event.
             DependencyUnavailable: The store cannot be read.
         """
-        oldest = await asyncio.to_thread(self._history.oldest_time)
+        oldest = await in_thread(self._history.oldest_time)
         if query.begin_time is not None and (oldest is not None and query.begin_time < oldest):
             raise HistoryExpired(oldest)
-        return await asyncio.to_thread(self._history.events, query), oldest
+        return await in_thread(self._history.events, query), oldest
 
     async def topology_at(
         self, time: datetime, cluster_id: str, clusters: Mapping[str, Cluster]
@@ -386,10 +387,10 @@ class HistoryQueries:
             ClusterUnknown: The cluster did not exist at that time.
             DependencyUnavailable: The store cannot be read.
         """
-        oldest = await asyncio.to_thread(self._history.oldest_time)
+        oldest = await in_thread(self._history.oldest_time)
         if oldest is not None and time < oldest:
             raise HistoryExpired(oldest)
-        states, as_of = await asyncio.to_thread(self._history.states_at, time)
+        states, as_of = await in_thread(self._history.states_at, time)
         snapshot = past_topology(states, time, dict(clusters))
         if cluster_id:
             snapshot = of_cluster(snapshot, cluster_id)

@@ -13,8 +13,8 @@ from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, primary_pb2, pri
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
 from services.shared.registry.client import RegistryClient
-from services.shared.runtime.grpc_client import follow, open_channel, resubscribe
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.assembly import OpenChannel
+from services.shared.runtime.grpc_client import follow, resubscribe
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -24,13 +24,12 @@ _SILENCE: Final = timedelta(seconds=5)
 
 
 async def follow_consensus(
-    endpoint: str, settings: ServiceSettings, app: DiscoveryApp, directory_read: asyncio.Event
+    endpoint: str, open_channel: OpenChannel, app: DiscoveryApp, directory_read: asyncio.Event
 ) -> None:
     """Pass all changes to the app until cancelled.
 
     Args:
         endpoint: The consensus service of this node, `host:port`.
-        settings: Contains the TLS settings of this process.
         directory_read: Set when the app has received the directory.
     """
 
@@ -43,7 +42,7 @@ async def follow_consensus(
         if message.changed and not first:  # The first message contains all stored records, which are not new.
             app.note_changed(changed_in(message.changed))
 
-    async with open_channel(endpoint, settings) as channel, asyncio.TaskGroup() as tasks:
+    async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
         directory = primary_pb2_grpc.PrimaryServiceStub(channel)
         journal = journal_pb2_grpc.JournalServiceStub(channel)
         registry = RegistryClient(channel, endpoint, _SILENCE)

@@ -10,7 +10,6 @@ import asyncio
 import itertools
 import logging
 import math
-import random
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -51,6 +50,7 @@ from services.discovery.ports import Clock, Prober
 from services.discovery.probe_calls import ProbeCalls, log_refused, not_understood
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
+from services.shared.runtime.system import random_fraction
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, Suspicion, SuspicionCause
@@ -460,7 +460,7 @@ class Poller:
         primary = last is not None and (last.read_only is False or is_published(self._topology, last))
         if answered and not primary:
             self._schedule.note_begin(key, result.started_ns)
-        chance = random.random()  # noqa: S311  Jitter needs no secure random numbers.
+        chance = random_fraction()
         self._schedule.after_probe(key, result.finished_ns, answered=answered, chance=chance, primary=primary)
         self._wake_if_due()
 

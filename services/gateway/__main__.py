@@ -7,23 +7,22 @@ import logging
 import os
 import sys
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
 from typing import Final
 
-from services.gateway.addresses import Addresses
 from services.gateway.app import Gateway
+from services.gateway.assemble import GatewayPorts, assemble
 from services.gateway.authentication import Authentication
-from services.gateway.clusters import Clusters
 from services.gateway.console.console import Console
-from services.gateway.directory import DirectoryFollower
+from services.gateway.dns import SystemDns
 from services.gateway.enrollment import Enrollments
 from services.gateway.listener import HttpListener
 from services.gateway.orchestrator.api import OrchestratorApi
 from services.gateway.orchestrator.client import ServiceClient
-from services.gateway.routing import Routing
 from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.grpc_client import open_wide_channel
+from services.shared.runtime.grpc_client import open_channel, open_wide_channel
 from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.peers import Peers
@@ -50,36 +49,28 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
     if problem:
         raise UnsafeListener(problem)
     listener = HttpListener(settings, settings.listen)
-    endpoints = {
-        "discovery": settings.discovery_endpoint,
-        "analysis": settings.analysis_endpoint,
-        "recovery": settings.recovery_endpoint,
-        "consensus": settings.consensus_endpoint,
-    }
     async with AsyncExitStack() as stack:
-        channels = {
-            name: await stack.enter_async_context(open_wide_channel(endpoint, settings))
-            for name, endpoint in endpoints.items()
-        }
-        directory = DirectoryFollower(channels["consensus"])
-        clusters, addresses = Clusters(directory, channels["discovery"]), Addresses(directory.notify_change)
-        stack.callback(addresses.close)
-        routing = Routing(directory, clusters, addresses)
+        dns = stack.enter_context(closing(SystemDns()))
+        ports = GatewayPorts(partial(open_wide_channel, settings=settings), dns.look_up)
+        service = await stack.enter_async_context(assemble(settings, ports))
+        channels, routing = service.channels, service.routing
         authentication = Authentication(settings, listener.port)
         tracing = tracing_of(settings, "gateway")
         if tracing is not None:
             stack.callback(tracing.close)
         calls, methods = Calls(channels, tracing.tracer if tracing is not None else None), public_methods()
-        orchestrator = OrchestratorApi(ServiceClient(calls, methods), directory)
+        orchestrator = OrchestratorApi(ServiceClient(calls, methods), service.directory)
         console = Console(settings, channels)
         enrollments = None
         if settings.tls_enabled:
             enrollments = Enrollments(settings, config_path(os.environ), channels["consensus"])
         app = Gateway(settings, authentication, calls, methods, routing, orchestrator, console, enrollments)
-        peers = Peers(Service.GATEWAY, settings, settings.consensus_endpoint, settings.peers)
+        peers = Peers(
+            Service.GATEWAY, partial(open_channel, settings=settings), settings.consensus_endpoint, settings.peers
+        )
         stack.push_async_callback(peers.close)
         async with asyncio.TaskGroup() as tasks:
-            followers = list(map(tasks.create_task, (directory.run(), clusters.run(), peers.follow(console.set_peers))))
+            followers = list(map(tasks.create_task, (service.run(), peers.follow(console.set_peers))))
             if enrollments is not None:
                 followers.append(tasks.create_task(enrollments.keep_certificate()))
             tasks.create_task(listener.serve(app))

@@ -37,6 +37,7 @@ from services.shared.runtime.authorization import CallerCredentials
 from services.shared.runtime.call_limits import MOST_RUNNING
 from services.shared.runtime.callers import Caller
 from services.shared.runtime.roles import Role
+from services.shared.runtime.system import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -127,7 +128,7 @@ class Gateway:
         if request.path == FEED:
             return await self._console.feed(lambda: self._reader(shown), receive, send)
         if request.path == _OPENAPI:
-            self._openapi = self._openapi or await asyncio.to_thread(document, self._methods)
+            self._openapi = self._openapi or await in_thread(document, self._methods)
             return Response(200, self._openapi, JSON)
         return _refused(request, 404, f"there is nothing at {request.path}; {_OPENAPI} lists all methods")
 

@@ -21,7 +21,6 @@ import ipaddress
 import logging
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from services.gateway.http import Request
@@ -29,6 +28,7 @@ from services.gateway.listener import Connection
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.authorization import CallerCredentials, RolesFile, caller_of
 from services.shared.runtime.callers import Caller
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.identification import ANONYMOUS, Identity, LoopbackIdentities
 from services.shared.runtime.roles import TOKEN_PREFIX, Role, TokenRefused
 from services.shared.runtime.values import is_loopback
@@ -105,7 +105,7 @@ class Authentication:
             Unauthenticated: The token is not valid, or the caller's access was revoked.
         """
         try:
-            caller = caller_of(shown, self._roles.roles(), datetime.now(UTC))
+            caller = caller_of(shown, self._roles.roles(), utc_now())
         except TokenRefused as error:
             raise Unauthenticated(str(error)) from None
         if caller.role < Role.VIEWER:

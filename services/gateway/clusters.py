@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
-import time
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import doubt_about, possible_successors
+from services.shared.runtime.clock import monotonic_s
 
 log = logging.getLogger(__name__)
 
@@ -64,13 +64,13 @@ class ClusterFollower:
         self.members: dict[str, topology_pb2.Instance] | None = None
         self.doubt = ""
         self.evaluated = asyncio.Event()
-        self.used_at = self._began_at = time.monotonic()
+        self.used_at = self._began_at = monotonic_s()
         self._followed_at = self._leaderless_at = float("-inf")
         self._withdrawn = False
         self._withdrawal: asyncio.TimerHandle | None = None
 
     def standing(self, primary: PublishedPrimary) -> Standing:
-        now = time.monotonic()
+        now = monotonic_s()
         is_probed = primary.epoch == self._primary.epoch
         has_leader = self._contact_left_s() > 0
         if self._directory.is_replaced(primary):
@@ -84,7 +84,7 @@ class ClusterFollower:
 
     async def run(self) -> None:
         """Follow the cluster until no load balancer asks about it."""
-        while (began_at := time.monotonic()) < self.used_at + _UNUSED_S:
+        while (began_at := monotonic_s()) < self.used_at + _UNUSED_S:
             before, self._primary = self._primary, self._directory.primary_of(self._primary.cluster_id) or self._primary
             if self._primary.epoch != before.epoch:
                 self._followed_at = float("-inf")
@@ -101,10 +101,10 @@ class ClusterFollower:
                     await self._read()
             except grpc.aio.AioRpcError as error:
                 # No evidence either way: a node that starts or stops must not interrupt applications.
-                self._began_at = time.monotonic()
+                self._began_at = monotonic_s()
                 log.debug("discovery.unavailable", extra={"problem": error.details()})
             self.evaluated.set()
-            while (left_s := began_at + interval_s - time.monotonic()) > 0:
+            while (left_s := began_at + interval_s - monotonic_s()) > 0:
                 pause_s = left_s if needs_evidence else min(left_s, self._contact_left_s())
                 if pause_s <= 0:
                     break
@@ -121,14 +121,14 @@ class ClusterFollower:
     async def _verify(self, probe_s: float) -> None:
         """Probe the possible successors, because routine probes of replicas are too rare, and record the result."""
         members = self.members.values() if self.members else (await self._read()).instances
-        began_at = time.monotonic()
+        began_at = monotonic_s()
         probes: list[Any] = [
             self._discovery.Refresh(pb.RefreshRequest(instance=member.endpoint), timeout=probe_s)
             for member in possible_successors(self._primary, members)
         ]
         await asyncio.gather(*probes, return_exceptions=True)  # A failed probe shows in the readings.
         snapshot = await self._read()
-        now, contact_at = time.monotonic(), self._directory.leader_contact_at
+        now, contact_at = monotonic_s(), self._directory.leader_contact_at
         snapshot_time = snapshot.snapshot_time.ToDatetime(UTC)
         lost_before = datetime.min.replace(tzinfo=UTC)
         if contact_at is not None:
@@ -153,7 +153,7 @@ class ClusterFollower:
 
     def _withdraw_when_due(self) -> None:
         evidence_at = max(self._followed_at, self._directory.leader_contact_at or self._began_at)
-        left_s = evidence_at + self._tolerated_s() - time.monotonic()
+        left_s = evidence_at + self._tolerated_s() - monotonic_s()
         if left_s > 0:
             self._withdrawal = asyncio.get_running_loop().call_later(left_s, self._withdraw_when_due)
         elif not self._withdrawn:
@@ -164,7 +164,7 @@ class ClusterFollower:
 
     def _contact_left_s(self) -> float:
         contact_at = self._directory.leader_contact_at
-        return 0 if contact_at is None else contact_at + _CONTACT_S - time.monotonic()
+        return 0 if contact_at is None else contact_at + _CONTACT_S - monotonic_s()
 
     def _tolerated_s(self) -> float:
         return self._directory.failure_timeout_s(self._primary) * _TOLERATED_SHARE
@@ -184,7 +184,7 @@ class Clusters:
             self._followers[primary.cluster_id] = ClusterFollower(primary, self._directory, self._discovery)
             self._new.put_nowait(primary.cluster_id)
         follower = self._followers[primary.cluster_id]
-        follower.used_at = time.monotonic()
+        follower.used_at = monotonic_s()
         return follower
 
     async def run(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -19,6 +18,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.shared.registry.client import RegistryClient
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Policy, effective_policy
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.topology.key import InstanceKey
@@ -111,7 +111,7 @@ class DirectoryFollower:
         """Why the directory may be old; empty = it is current."""
         if not self._known:
             return "the consensus service of this node has not answered yet"
-        silent_s = time.monotonic() - self._heard_at
+        silent_s = monotonic_s() - self._heard_at
         if silent_s > _SILENT_S:
             return f"the consensus service of this node has been silent for {silent_s:.0f} s"
         if self._staleness_s > _STALE_S:
@@ -137,7 +137,7 @@ class DirectoryFollower:
         first = True
         call = self._directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest())
         async for message in follow(call, "consensus", _SILENCE):
-            self._heard_at, self._staleness_s = time.monotonic(), message.staleness.ToTimedelta().total_seconds()
+            self._heard_at, self._staleness_s = monotonic_s(), message.staleness.ToTimedelta().total_seconds()
             if self._staleness_s <= _STALE_S:
                 self.leader_contact_at = self._heard_at - self._staleness_s
             if first:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Final
@@ -18,6 +17,7 @@ from services.gateway.clusters import Clusters, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import problem_of
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.values import parse_duration
 
 ROUTES: Final = "/routes/"
@@ -124,7 +124,7 @@ class Routing:
             await send({"type": "http.response.body", "body": "".join(lines).encode() or b"\n", "more_body": True})
             with contextlib.suppress(TimeoutError):
                 # All streams wake up together, which costs less than a turn of the loop for each.
-                async with asyncio.timeout(interval_s - time.monotonic() % interval_s):
+                async with asyncio.timeout(interval_s - monotonic_s() % interval_s):
                     await changed.wait()
         await send({"type": "http.response.body", "body": b""})
 

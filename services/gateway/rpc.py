@@ -9,7 +9,6 @@ binary frames, which suits libraries; a request with plain JSON gets a line of J
 
 from __future__ import annotations
 
-import asyncio
 import importlib
 import json
 import logging
@@ -39,6 +38,7 @@ from services.gateway.http import JSON, LONGEST_BODY, Receive, Scope, Send, read
 from services.shared.runtime.authorization import CallerCredentials
 from services.shared.runtime.callers import PRESENTED_CALLER
 from services.shared.runtime.roles import REQUIRED, Role
+from services.shared.runtime.system import in_thread
 from services.shared.runtime.trace_context import context_of, trace_metadata
 
 log = logging.getLogger(__name__)
@@ -258,7 +258,7 @@ class Rpcs(ConnectASGIApplication[Calls]):
             data = await self._calls.single(method, request, _seconds(context), context.request_headers)
             answer = ServiceResponse(method.response, data)
             if len(data) > _LONG and "json" in context.request_headers.get("content-type", ""):
-                return ServiceResponse(method.response, data, await asyncio.to_thread(answer.as_json))
+                return ServiceResponse(method.response, data, await in_thread(answer.as_json))
             return answer
 
         async def stream(request: bytes, context: RequestContext[Any, Any]) -> AsyncIterator[ServiceResponse]:

@@ -1,4 +1,4 @@
-"""`python -m services.recovery`: reads the settings, creates all components, and serves until SIGTERM."""
+"""`python -m services.recovery`: reads the settings, creates the adapters, and serves until SIGTERM."""
 
 from __future__ import annotations
 
@@ -6,92 +6,42 @@ import asyncio
 import logging
 import os
 import sys
-import uuid
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from primacy.recovery.v1 import (
-    agent_pb2_grpc,
     export_pb2_grpc,
-    health_pb2_grpc,
-    node_report_pb2_grpc,
-    notification_pb2_grpc,
-    recovery_pb2_grpc,
-    topology_pb2_grpc,
 )
 
-from services.recovery.agent_server import AgentServicer
-from services.recovery.app import RecoveryApp
-from services.recovery.clients.consensus_client import ConsensusClient
-from services.recovery.clients.downtimes import LostDowntimes
-from services.recovery.clients.feeds import Feeds
-from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder, Presence
-from services.recovery.clients.nodes import GroupWatch
-from services.recovery.clients.server_keys import ServerKeys
+from services.recovery.assemble import RecoveryPorts, assemble
+from services.recovery.clients.lease_holder import LeaseChecks
+from services.recovery.clients.nodes import is_gateway_serving
 from services.recovery.core.hooks import Hooks
-from services.recovery.core.model.step import StepKind
-from services.recovery.core.policy import PlanningPolicy
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.logins import LoginChecks
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.export_server import EXPORT_SERVICE_NAME, ExportServicer
-from services.recovery.health import HealthMonitor
-from services.recovery.integrations.health_metrics import add_health_gauges
-from services.recovery.integrations.hooks.caller import HookCaller
-from services.recovery.integrations.notifications.audit import AuditedMessages
 from services.recovery.integrations.notifications.messages import (
-    Notification,
     Target,
-    current_events,
-    example,
-    of_lost_quorum,
 )
-from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.publish.etcd import EtcdAccount
 from services.recovery.integrations.publish.proxysql import (
     ProxysqlAccount,
-    ProxysqlPublisher,
-    ProxysqlServer,
-    wanted_writers,
 )
 from services.recovery.integrations.publish.stores import (
     StoreAccess,
-    StorePublisher,
-    Stores,
-    open_store,
-    system_resolver,
-    wanted_of,
 )
-from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.node.audit import StopNotes, log_stop
-from services.recovery.node.node import RecoveryNode
-from services.recovery.node.policy import Policies
 from services.recovery.node.state import NodeState
-from services.recovery.ports import SideEffectHandler, SideEffectHandlers
-from services.recovery.server import (
-    ERROR_DOMAIN,
-    ERRORS,
-    FORWARD_WITHIN_S,
-    HEALTH_SERVICE_NAME,
-    NOTIFICATION_SERVICE_NAME,
-    SERVICE_NAME,
-    TOPOLOGY_SERVICE_NAME,
-    HealthServicer,
-    NodeReportServicer,
-    NotificationServicer,
-    RecoveryServicer,
-    carrying,
-    topology_servicer,
-)
+from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
+from services.shared.mysql.connect import KeyPins
 from services.shared.runtime.audit_trail import to_consensus
-from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
 from services.shared.runtime.configuration import read_settings
-from services.shared.runtime.forwarding import ForwardInterceptor
 from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
 from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
 from services.shared.runtime.process import tune_for_latency
@@ -101,8 +51,6 @@ from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.values import EXIT_CONFIG, config_path, read_secret
 
 log = logging.getLogger(__name__)
-
-_AGAIN_S: Final = 5.0
 
 T = TypeVar("T")
 
@@ -161,38 +109,6 @@ def store_access(settings: RecoverySettings) -> StoreAccess:
     )
 
 
-def proxysql_of(
-    settings: RecoverySettings, account: ProxysqlAccount, node_state: NodeState, leads: Callable[[], bool]
-) -> ProxysqlPublisher:
-    """Return the publisher that updates ProxySQL servers while this node leads."""
-    return ProxysqlPublisher(
-        [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
-        lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
-        lambda: (
-            leads(),
-            node_state.publications,
-            [record.recovery.recovery_id for record in node_state.open_records()],
-        ),
-        settings.key_value_interval,
-    )
-
-
-def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeState) -> Stores:
-    """Return the key-value stores that publish the primaries; must be called in the event loop."""
-    resolve = system_resolver(settings.key_value_timeout)
-    publishers = [
-        StorePublisher(
-            open_store(address, access),
-            resolve,
-            settings.key_value_prefix,
-            partial(wanted_of, node_state),
-            settings.key_value_interval,
-        )
-        for address in settings.key_value_stores
-    ]
-    return Stores(node_state, publishers)
-
-
 @dataclass(frozen=True, slots=True)
 class Inputs:
     """The contents of the files named in the settings."""
@@ -218,203 +134,77 @@ class Inputs:
 
 async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
     stop = stop_signal()
-    forwarding = ForwardInterceptor(carrying(partial(open_channel, settings=settings)), FORWARD_WITHIN_S)
-    services = [
-        SERVICE_NAME,
-        TOPOLOGY_SERVICE_NAME,
-        NOTIFICATION_SERVICE_NAME,
-        HEALTH_SERVICE_NAME,
-        EXPORT_SERVICE_NAME,
-    ]
-    node_state = NodeState()
-    policies = Policies(node_state, PlanningPolicy(mode=settings.policy))
     telemetry = Telemetry(settings, "recovery")
-    server = GrpcServer(
-        settings,
-        ERROR_DOMAIN,
-        ERRORS,
-        services,
-        interceptors=[*telemetry.interceptors, forwarding],
-        audit=to_consensus(settings.consensus_endpoint, settings),
-        discovery_endpoint=settings.discovery_endpoint,
-        relay_to={
-            "discovery": settings.discovery_endpoint,
-            "analysis": settings.analysis_endpoint,
-            "consensus": settings.consensus_endpoint,
-        },
-    )
-    try:
-        port = server.listen(settings.listen)
-    except (UnsafeListener, RuntimeError, OSError) as error:
-        sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
-        return EXIT_CONFIG
-    try:
-        await telemetry.listen()
-    except OSError as error:
-        sys.stderr.write(f"{error}\n")
-        return EXIT_CONFIG
-    calls = SideEffectMetrics(telemetry.meter)
-    async with (
-        open_channel(settings.discovery_endpoint, settings) as discovery,
-        open_channel(settings.analysis_endpoint, settings) as analysis,
-        open_channel(settings.consensus_endpoint, settings) as consensus_channel,
-    ):
-        consensus = ConsensusClient(consensus_channel)
-        sent = AuditedMessages(consensus_channel, server.audit_trail.add, settings.node)
-        notifier = Notifier(
-            inputs.targets, (settings.link_url, settings.trace_url), sent, lambda: node_state.leadership.local
-        )
-        reporter = Reporter(settings.node, node_state, policies, telemetry.meter, telemetry.tracing, notifier)
-        node_state.on_begin, node_state.on_end = reporter.began, reporter.ended
-        keys = ServerKeys(partial(consensus.pin_server_key, settings.node))
+
+    def reach(node_state: NodeState, keys: KeyPins) -> ExecutorSettings:
         connection = replace(inputs.reach.connection, pins=keys)
-        reach = replace(inputs.reach, connection=connection, servers=lambda: node_state.snapshot)
-        executor = MysqlExecutor(reach)
-        stops = StopNotes(log_stop, consensus.note_stop)
-        stores = stores_of(settings, inputs.access, node_state)
-        proxies = proxysql_of(
-            settings, inputs.proxysql, node_state, lambda: holder.live and node_state.leadership.local
-        )
-        caller = HookCaller(settings, lambda: node_state.leadership.term, calls.of_hooks, inputs.hooks)
-        lost = LostDowntimes(
-            consensus,
-            node_state,
-            lambda cluster_id: policies.policy(cluster_id).lost_downtime,
-            lambda: holder.live and node_state.leadership.local,
-        )
-        by_kind: dict[StepKind, SideEffectHandler] = {
-            StepKind.HOOK: caller.execute,
-            StepKind.STORE: calls.of_stores(stores.execute),
-            StepKind.DOWNTIME: lost.execute,
-            StepKind.END_DOWNTIME: lost.execute,
-        }
-        changed = asyncio.Event()
-        session_id = str(uuid.uuid4())
-        holder = LeaseHolder(
-            consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=lambda: feeds.able()
-        )
-        agents: AgentServicer = AgentServicer(lambda: node, lambda: group.recovery_endpoints, settings.tls_cert_file)
-        node = RecoveryNode(
-            settings.node,
-            node_state,
-            policies,
-            holder,
-            consensus,
-            executor,
-            stops,
-            settings.drain_timeout,
-            SideEffectHandlers(inputs.hooks(), stores.names, by_kind, caller.call, lost.end),
-            agents,
-        )
-        app = RecoveryApp(node)
-        durability = app.durability_keeper(partial(consensus.set_durability_state, settings.node))
+        return replace(inputs.reach, connection=connection, servers=lambda: node_state.snapshot)
 
-        def events() -> Iterable[Notification]:
-            return current_events(
-                [record.recovery for record in node_state.records.values()],
-                app.known_blocked,
-                node_state.findings,
-                health.fleet,
-                health.clusters.values(),
-                lambda cluster_id: policies.policy(cluster_id).block_period,
-                utc_now(),
-            )
+    @contextmanager
+    def open_executor(node_state: NodeState, keys: KeyPins) -> Iterator[Executor]:
+        executor = MysqlExecutor(reach(node_state, keys))
+        try:
+            yield executor
+        finally:
+            executor.stop()
 
-        def lost_quorum() -> Notification | None:
-            return of_lost_quorum(health.fleet, utc_now()) if group.view().reports_lost_quorum else None
-
-        def take_note() -> None:
-            changed.set()
-            agents.notice()
-            stores.notice()
-            proxies.notice()
-            app.consider()
-
-        feeds = Feeds(
-            node_state,
-            discovery,
-            analysis,
-            consensus,
-            settings.stream_silence,
-            take_note,
-            lambda leads: holder.note_leadership(leads=leads),
-            keys.apply,
+    ports = RecoveryPorts(
+        open_channel=partial(open_channel, settings=settings),
+        set_serving=lambda serving: server.set_all_serving(serving=serving),
+        add_audit_record=lambda record: server.audit_trail.add(record),
+        open_executor=open_executor,
+        logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
+        gateway_serves=partial(is_gateway_serving, settings),
+        telemetry=telemetry,
+        hooks=inputs.hooks,
+        targets=inputs.targets,
+        store_access=inputs.access,
+        proxysql_account=inputs.proxysql,
+    )
+    async with assemble(settings, ports) as recovery:
+        api, node_state = recovery.api, recovery.app.node.state
+        server: GrpcServer = GrpcServer(
+            settings,
+            api.domain,
+            api.errors,
+            [*api.services, EXPORT_SERVICE_NAME],
+            interceptors=[*telemetry.interceptors, *api.interceptors],
+            audit=to_consensus(settings.consensus_endpoint, settings),
+            discovery_endpoint=settings.discovery_endpoint,
+            relay_to={
+                "discovery": settings.discovery_endpoint,
+                "analysis": settings.analysis_endpoint,
+                "consensus": settings.consensus_endpoint,
+            },
         )
-        presence = Presence(consensus, session_id, feeds.able)
-        topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server.grpc)
-        recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server.grpc)
-        agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server.grpc)
-        exports = ExportServicer(node_state, connection, settings.export_dir)
+        api.add_servicers(server.grpc)
+        exports = ExportServicer(node_state, reach(node_state, recovery.keys).connection, settings.export_dir)
         export_pb2_grpc.add_ExportServiceServicer_to_server(exports, server.grpc)
-        logins = LoginChecks(node, reach)
-        group = GroupWatch(
-            settings, node, feeds, logins, lambda: [*filter(None, proxies.errors.values()), *stores.errors]
-        )
-        health = HealthMonitor(app, group.view)
-        verdicts = HealthServicer(health, node_state.cluster_of)
-        health_pb2_grpc.add_HealthServiceServicer_to_server(verdicts, server.grpc)
-        node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(NodeReportServicer(group.report), server.grpc)
-        add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
-        testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
-        notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server.grpc)
-        make_gauges(
-            telemetry.meter, lambda: stores.right, lambda: node_state.open_count, lambda: len(app.known_blocked)
-        )
-        checks = LeaseChecks(holder, lambda: open_blocking_channel(settings.consensus_endpoint, settings))
+        try:
+            port = server.listen(settings.listen)
+        except (UnsafeListener, RuntimeError, OSError) as error:
+            sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
+            return EXIT_CONFIG
+        try:
+            await telemetry.listen()
+        except OSError as error:
+            sys.stderr.write(f"{error}\n")
+            return EXIT_CONFIG
+        checks = LeaseChecks(recovery.holder, lambda: open_blocking_channel(settings.consensus_endpoint, settings))
         await server.start()
         log.info("recovery.serving", extra={"port": port, "policy": settings.policy.value})
         checks.start()
         async with asyncio.TaskGroup() as tasks:
-            parts = (
-                app.run(),
-                holder.run(),
-                presence.run(),
-                stops.run(),
-                apart(keys.run),
-                stores.run(),
-                proxies.run(),
-                lost.run(),
-                apart(durability.run),
-                *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
-                apart(partial(notifier.watch, events, lost_quorum)),
-                report_health(server, feeds, changed),
-                feeds.run(),
-            )
-            running = [tasks.create_task(part) for part in parts]
+            running = tasks.create_task(recovery.run())
             await stop.wait()
-            for task in running:
-                task.cancel()
-            await asyncio.wait(running)  # No statement is sent to a server after the lease is released.
-            await holder.release()
-            health.end_watches()
-            agents.end_streams()
+            running.cancel()
+            await asyncio.wait((running,))  # No statement is sent to a server after the lease is released.
+            await recovery.stop()
             await server.stop()
         checks.stop()
-        executor.stop()
-        caller.close()
-        telemetry.close()
+    telemetry.close()
     log.info("recovery.stopped")
     return 0
-
-
-async def apart(part: Callable[[], Awaitable[None]]) -> None:
-    """Run a component that no recovery depends on; after an error, log it and start the component again."""
-    while True:
-        try:
-            return await part()
-        except Exception:
-            log.exception("recovery.report_failed")
-            await asyncio.sleep(_AGAIN_S)
-
-
-async def report_health(server: GrpcServer, feeds: Feeds, changed: asyncio.Event) -> None:
-    serving: bool | None = None
-    while True:
-        if feeds.serving is not serving:
-            serving = feeds.serving
-            await server.set_all_serving(serving=serving)
-        await changed.wait()
-        changed.clear()
 
 
 def main(internal: Mapping[str, object] | None = None) -> int:

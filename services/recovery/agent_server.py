@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -24,7 +23,7 @@ from services.recovery.core.model.errors import GivenUp, HoldOver
 from services.recovery.node.node import RecoveryNode
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
-from services.shared.runtime.clock import boottime_ns, utc_now
+from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now
 from services.shared.runtime.identification import address_of, certified_names
 from services.shared.runtime.mapping import duration_to_proto, enum_mapping
 from services.shared.topology.channel import BinlogPosition
@@ -170,7 +169,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         is_same = last is not None and last.report.process == report.process
         if last is not None and last.report.running and not report.running:
             log.warning("recovery.process_ended", extra={"instance": str(key), "server_process": report.process})
-        self._hosts[key] = _Host(stream, port, report, last.since_s if last and is_same else time.monotonic())
+        self._hosts[key] = _Host(stream, port, report, last.since_s if last and is_same else monotonic_s())
 
     def _response(self, stream: _Stream) -> pb.ConnectResponse:
         token = self._node().token
@@ -205,7 +204,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         records = (record.recovery for record in node.state.open_records())
         return gate_of(
             server,
-            timedelta(seconds=time.monotonic() - host.since_s) if host.report.running else None,
+            timedelta(seconds=monotonic_s() - host.since_s) if host.report.running else None,
             is_replaced=not is_primary and server.key in (node.state.former_primaries(server.cluster_id) or ()),
             is_failing_over=any(record.failed == server.key and record.kind.begins_with_freeze for record in records),
         )
@@ -272,14 +271,14 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             guard.check(nanoseconds(_VALID))
         except (GivenUp, HoldOver) as over:
             raise AgentFailed(f"it was not asked: {over}") from None
-        host, deadline_s = self._hosts[server], time.monotonic() + within_s
+        host, deadline_s = self._hosts[server], monotonic_s() + within_s
         stream, action.port, action.action_id = host.stream, host.port, next(self._action_ids)
         result = stream.results[action.action_id] = asyncio.Future[pb.AgentResult]()
         stream.outbox.put_nowait(
             pb.ConnectResponse(fencing_token=guard.token, expire_ns=stream.expire_ns, action=action)
         )
         try:
-            while not result.done() and stream.responds and time.monotonic() < deadline_s:
+            while not result.done() and stream.responds and monotonic_s() < deadline_s:
                 await asyncio.wait([result], timeout=_POLL_S)
         finally:
             stream.results.pop(action.action_id, None)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from copy import copy
@@ -31,7 +30,7 @@ from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.plan.relocation import is_group_member
 from services.recovery.messages.convert import rehearsal_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -95,7 +94,7 @@ class HealthMonitor:
         self._rehearsed: dict[str, _Rehearsed] = {}
         self._waiting: dict[str, None] = {}
         """Clusters that wait for a rehearsal, longest first."""
-        self._budget_s, self._budget_time_s = _CPU_BURST_S, time.monotonic()
+        self._budget_s, self._budget_time_s = _CPU_BURST_S, monotonic_s()
 
     async def run(self) -> NoReturn:
         """Refresh the verdict until cancelled."""
@@ -137,14 +136,14 @@ class HealthMonitor:
         affected = (cluster_id for cluster_id in evidence if evidence[cluster_id] != self._assessed.get(cluster_id))
         due = [cluster_id for cluster_id in dict.fromkeys((*self._turns(), *affected)) if cluster_id in evidence]
 
-        changed, slice_start_s = [], time.monotonic()
+        changed, slice_start_s = [], monotonic_s()
         for cluster_id in due:
             health = self._assess(topology.clusters[cluster_id], topology)
             if health != self.clusters.get(cluster_id):
                 changed.append(health)
-            if time.monotonic() - slice_start_s > _SLICE_S:
+            if monotonic_s() - slice_start_s > _SLICE_S:
                 await asyncio.sleep(_SLICE_S)
-                slice_start_s = time.monotonic()
+                slice_start_s = monotonic_s()
 
         removed = sorted(self.clusters.keys() - evidence.keys())
         for cluster_id in removed:
@@ -165,7 +164,7 @@ class HealthMonitor:
 
     def _turns(self) -> Iterator[str]:
         """Yield a few clusters to assess although their evidence has not changed."""
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         self._budget_s = min(_CPU_BURST_S, self._budget_s + (now_s - self._budget_time_s) * _CPU_SHARE)
         self._budget_time_s = now_s
         pending = (key for key in self._assessed if self.clusters[key].verdict == pb.VERDICT_PENDING)
@@ -254,7 +253,7 @@ class HealthMonitor:
 
     def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:
         """Return a valid rehearsal, a new one if the budget allows. A refusal stands until the next rehearsal."""
-        version, now_s = (self._state.version_of(cluster_id), primary.key), time.monotonic()
+        version, now_s = (self._state.version_of(cluster_id), primary.key), monotonic_s()
         interval_s = max(_REHEARSE_EVERY_S, fleet_size * _REHEARSE_EVERY_S_PER_SERVER)
         last = self._rehearsed.get(cluster_id)
         age_s = now_s - last.time_s if last and last.version == version else float("inf")
@@ -263,10 +262,10 @@ class HealthMonitor:
         is_valid = age_s < 3 * interval_s
         reserve_s = _CPU_BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
         if self._budget_s > reserve_s and not self._state.is_failing_over(self._now()):
-            start_s = time.thread_time()
+            start_s = thread_cpu_s()
             dry_run = self._rehearse(cluster_id, primary)
             summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
-            self._budget_s -= time.thread_time() - start_s
+            self._budget_s -= thread_cpu_s() - start_s
             self._waiting.pop(cluster_id, None)
             self._rehearsed[cluster_id] = _Rehearsed(version, now_s, dry_run, summary)
             return self._rehearsed[cluster_id]

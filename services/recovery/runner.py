@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
@@ -38,7 +37,7 @@ from services.recovery.node.current_readings import CurrentReadings
 from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.recovery.with_agents import complete_fence, rescue
-from services.shared.runtime.clock import SteadyClock, boottime_ns
+from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -293,8 +292,8 @@ class RecoveryRunner:
         while True:
             await asyncio.sleep(_WATCH_S)
             await self._require_lease()
-            if self._cancelled and time.monotonic() >= interrupted_s + _INTERRUPT_S:
-                interrupted_s = time.monotonic()
+            if self._cancelled and monotonic_s() >= interrupted_s + _INTERRUPT_S:
+                interrupted_s = monotonic_s()
                 self._interrupt_copies()
 
     async def _require_lease(self) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -14,6 +13,7 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.positions import executed, has_own_transactions, union
 from services.recovery.ports import Agents, Executor
 from services.shared.mysql.gtid import GtidFormatError
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.server import Flavor
 
 
@@ -44,7 +44,7 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
 async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
     """Ask the agent which transactions a replica lacks, and let the replica fetch them."""
     assert command.instance is not None
-    began_s, number, primary = time.monotonic(), command.step.number, command.primary
+    began_s, number, primary = monotonic_s(), command.step.number, command.primary
     replica = await executor.read(command.instance)
     has, start = executed(replica), search_start(replica, primary)
     if not replica.reading.last_check_valid or has is None or start is None:
@@ -62,7 +62,7 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
         number, StepState.DONE, f"it has every transaction in the log of {primary.key}", reading=replica
     )
     if offer.gtid_set:
-        left = command.timeout - timedelta(seconds=time.monotonic() - began_s)
+        left = command.timeout - timedelta(seconds=monotonic_s() - began_s)
         result = await executor.execute(replace(command, instance=replica, offer=offer, timeout=left), guard)
     if offer.doubt:
         state = StepState.FAILED if result.done else result.state

@@ -22,6 +22,7 @@ from services.consensus.core.raft.status import MemberBlocker
 from services.consensus.core.state.group import MemberReplacement
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import enum_mapping, mapping
+from services.shared.runtime.system import new_uuid
 from services.shared.runtime.values import parse_host_port
 
 MAX_MEMBER_ID: Final = 2**63 - 1
@@ -52,7 +53,7 @@ def learner_from_request(member: pb.Member, field: str) -> RaftMember:
 
 def with_id(learner: RaftMember, request_id: str) -> RaftMember:
     """Return a learner with an id: its own, else 48 random bits of the request id, so that a repetition is the same."""
-    derived_id = (uuid.UUID(request_id) if request_id else uuid.uuid4()).int & (2**48 - 1)
+    derived_id = (uuid.UUID(request_id) if request_id else new_uuid()).int & (2**48 - 1)
     return replace(learner, member_id=learner.member_id or derived_id or 1)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
@@ -19,6 +18,7 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupAdministration, GroupChange, GroupChanges
 from services.consensus.member_rejoin import Rejoin
+from services.shared.runtime.system import new_uuid
 from services.shared.topology.requests import fields_from_request
 
 
@@ -94,7 +94,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         given = fields_from_request(
             request, "new_member", old_member_id=convert.member_id_from_request, new_member=convert.learner_from_request
         )
-        request_id = given["request_id"] or str(uuid.uuid4())
+        request_id = given["request_id"] or str(new_uuid())
         replacement = await self._administration.replace_member(
             request_id,
             given["old_member_id"],

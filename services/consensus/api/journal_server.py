@@ -6,7 +6,6 @@ Streams send the complete state first, then the changes, and progress messages w
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
@@ -23,6 +22,7 @@ from services.consensus.core.state.commands import AddAuditRecords, AuditRecord
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
+from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.roles import REFUSALS
@@ -50,8 +50,8 @@ async def watch_changes(
         for chunk in chunks(changed):
             yield revision, chunk
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
-        changed, silent_until_s = (), time.monotonic() + PROGRESS_S
-        while not changed and (left_s := silent_until_s - time.monotonic()) > 0:
+        changed, silent_until_s = (), monotonic_s() + PROGRESS_S
+        while not changed and (left_s := silent_until_s - monotonic_s()) > 0:
             await loop.applied.wait_beyond(count, left_s)
             count = loop.applied.count
             changed = changed_since(revision)
@@ -164,7 +164,7 @@ class AuditServicer(audit_pb2_grpc.AuditServiceServicer):
     ) -> audit_pb2.ListAuditRecordsResponse:
         given = fields_from_request(request)
         size, begin = given["page_size"], _begin_of(given["page_token"])
-        since = first_id(max(request.since_time.ToMilliseconds(), time.time_ns() // 1_000_000 - self._keep_ms()))
+        since = first_id(max(request.since_time.ToMilliseconds(), wall_clock_ms() - self._keep_ms()))
         matches = _filter_of(request)
         response = audit_pb2.ListAuditRecordsResponse()
         for count, record in enumerate(self._app.loop.machine.audit.before(begin), start=1):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -16,6 +15,7 @@ from services.consensus.api import convert
 from services.consensus.api.journal_server import PROGRESS_S, watch_changes
 from services.consensus.app import ConsensusApp
 from services.consensus.core.state.directory import PublishedPrimary
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
 from services.shared.runtime.paging import page_of
 
@@ -50,7 +50,7 @@ class QuorumCheck:
         finally:
             barrier.cancel()
         barrier.result()
-        self._confirmed_at = time.monotonic()
+        self._confirmed_at = monotonic_s()
 
     async def _read_barrier(self) -> None:
         try:
@@ -60,12 +60,12 @@ class QuorumCheck:
 
     async def require_recent(self) -> None:
         """Repeat the confirmation if it is due; raise `NoLeader` if the last successful one is too old."""
-        if time.monotonic() - self._attempted_at >= _CONFIRM_S:
-            self._attempted_at = time.monotonic()
+        if monotonic_s() - self._attempted_at >= _CONFIRM_S:
+            self._attempted_at = monotonic_s()
             with suppress(DomainError, TimeoutError):
                 async with asyncio.timeout(_CONFIRM_S):
                     await self.confirm()
-        if time.monotonic() - self._confirmed_at > _UNCONFIRMED_S:
+        if monotonic_s() - self._confirmed_at > _UNCONFIRMED_S:
             raise NoLeader
 
 
@@ -99,9 +99,9 @@ class PrimaryServicer(primary_pb2_grpc.PrimaryServiceServicer):
             changed = primary != previous
 
     async def _is_replaced_within(self, primary: PublishedPrimary, within_s: float) -> bool:
-        loop, until_s = self._app.loop, time.monotonic() + within_s
+        loop, until_s = self._app.loop, monotonic_s() + within_s
         while loop.machine.directory.get(primary.cluster_id) == primary:
-            if (left_s := until_s - time.monotonic()) <= 0:
+            if (left_s := until_s - monotonic_s()) <= 0:
                 return False
             await loop.applied.wait_beyond(loop.applied.count, left_s)
         return True

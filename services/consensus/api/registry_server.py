@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
-import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -37,11 +35,12 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.registry import Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
+from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.callers import current_caller
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
-from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.paging import page_of
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.system import new_uuid
 
 
 async def read_registry(app: ConsensusApp, *, linearizable: bool, min_index: int) -> Registry:
@@ -126,9 +125,9 @@ async def watch_registry(loop: MemberLoop) -> AsyncIterator[RegistryDelta]:
         changed, removed = cursor.differences(registry)
         yield RegistryDelta(loop.machine.mark.applied_index, changed, removed, registry.policy_revision)
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
-        silent_until_s = time.monotonic() + PROGRESS_S
+        silent_until_s = monotonic_s() + PROGRESS_S
         while loop.machine.registry is registry and registry.revision == looked:
-            left_s = silent_until_s - time.monotonic()
+            left_s = silent_until_s - monotonic_s()
             if left_s <= 0 or not await loop.applied.wait_beyond(count, left_s):
                 break
             count = loop.applied.count
@@ -140,17 +139,17 @@ _DISCOVERY_TIMEOUT_S: Final = 1.0
 class KnownServers:
     """Checks the names of servers and clusters; accepts all of them while discovery does not respond."""
 
-    def __init__(self, endpoint: str, settings: ServiceSettings) -> None:
+    def __init__(self, endpoint: str, open_channel: OpenChannel) -> None:
         """Create a client of discovery, which connects when needed; without endpoint, every name is accepted."""
         self._endpoint = endpoint
-        self._settings = settings
+        self._open_channel = open_channel
 
     async def require(self, instances: Iterable[str] = (), cluster_id: str = "") -> None:
         """Raise `InstanceUnknown` or `ClusterUnknown` unless servers and cluster are known."""
         asked = list(instances)
         if not self._endpoint or not (asked or cluster_id):
             return
-        async with open_channel(self._endpoint, self._settings) as channel:
+        async with self._open_channel(self._endpoint) as channel:
             stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
             for endpoint in asked:
                 request = discovery_pb2.GetInstanceRequest(instance=endpoint)
@@ -225,7 +224,7 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         async def serve(request: Any, context: Any) -> Message:
             if method.lists:
                 return await self._list(method, request)
-            request.request_id = request.request_id or str(uuid.uuid4())
+            request.request_id = request.request_id or str(new_uuid())
             request.owner = request.owner or current_caller().name
             if method.removes:
                 item = await self._app.ask(Item, remove_from_request(method.kind, request))

@@ -20,7 +20,7 @@ from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 from services.consensus.core.errors import OutcomeUnknown
 from services.consensus.transport.snapshot_transfer import Route
 from services.shared.runtime.callers import Caller, current_caller, set_caller
-from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
+from services.shared.runtime.errors import DomainError, NoLeader
 from services.shared.runtime.forwarding import NEVER, Forwarded
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.status import ErrorTable, to_status
@@ -118,10 +118,6 @@ class Forwarder:
         """Return the leader's response to a call, or raise `Forwarded`, `NoLeader` (no effect) or `OutcomeUnknown`."""
         call = pb.ForwardRequest(method=method, request=request, caller=current_caller().serialise())
         return (await self._ask(call, timeout_s)).response
-
-    async def carry(self, method: str, request: bytes, within_s: float, _: NotLeader) -> bytes:
-        """Forward a call that this member refused; see `forwarding.Carry`. The group's state names the leader."""
-        return await self.call(method, request, within_s)
 
     async def read_index(self, timeout_s: float) -> int:
         """Return the index that this member must have applied to answer a linearizable read, or raise `NoLeader`."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -39,6 +38,7 @@ from services.gateway.orchestrator.reads import (
     recoveries,
     recovery_id_of,
 )
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.key import InstanceKey
 
 _REASON: Final = "orchestrator API"
@@ -353,9 +353,9 @@ async def _ended(asked: Asked, started: recovery_pb2.Recovery) -> Envelope:
     Raises:
         BadRequest: It failed, or did not end in time.
     """
-    deadline, recovery = time.monotonic() + _END_WITHIN_S, started
+    deadline, recovery = monotonic_s() + _END_WITHIN_S, started
     while recovery.state == recovery_pb2.Recovery.STATE_RUNNING or not recovery.state:
-        if time.monotonic() > deadline:
+        if monotonic_s() > deadline:
             raise BadRequest(
                 f"the recovery {started.recovery_id} still runs: `primacy recoveries {started.recovery_id}`"
             )
@@ -371,7 +371,7 @@ def _answers_again(recovery: recovery_pb2.Recovery) -> bool:
     """Return whether a recovery runs, or has just succeeded. An older one says nothing about the present failure."""
     if recovery.state == recovery_pb2.Recovery.STATE_FAILED:
         return False
-    return not recovery.HasField("end_time") or time.time() - recovery.end_time.ToSeconds() < _SECOND_CALL_S
+    return not recovery.HasField("end_time") or utc_now().timestamp() - recovery.end_time.ToSeconds() < _SECOND_CALL_S
 
 
 async def _recover(asked: Asked, *, skip_hooks: bool = False) -> Any:

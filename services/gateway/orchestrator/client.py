@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
-from uuid import uuid4
 
 from connectrpc.code import Code
 from connectrpc.errors import ConnectError
@@ -14,6 +13,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator.values import Inventory, host_port
 from services.gateway.rpc import Calls, Method, error_json
+from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import DEFAULT_PORT, InstanceKey
 
 DISCOVERY: Final = "discovery.v1.DiscoveryService"
@@ -72,7 +72,7 @@ class ServiceClient:
     async def call(self, service: str, method_name: str, /, **fields: Any) -> Any:
         method = self._methods[f"/primacy.{service}/{method_name}"]
         if "request_id" in method.request.DESCRIPTOR.fields_by_name:
-            fields = {"request_id": str(uuid4()), **fields}
+            fields = {"request_id": str(new_uuid()), **fields}
         request = method.request(**fields).SerializeToString()
         return method.response.FromString(await self._calls.single(method, request, _TIMEOUT_S))
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -51,6 +50,7 @@ from services.shared.runtime.errors import (
 )
 from services.shared.runtime.mapping import duration_to_proto
 from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import trace_metadata
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
@@ -179,7 +179,7 @@ class ConsensusClient:
     async def pin_server_key(self, node: str, instance: InstanceKey, fingerprint: str) -> None:
         """Pin the key of a server; raise `JournalRefused` if another one is pinned, or `JournalUnavailable`."""
         request = state_pb2.PinServerKeyRequest(
-            request_id=str(uuid.uuid4()),
+            request_id=str(new_uuid()),
             owner=node or "recovery",
             instance=key_to_proto(instance),
             fingerprint=fingerprint,
@@ -190,7 +190,7 @@ class ConsensusClient:
     async def set_durability_state(self, node: str, state: registry_pb2.DurabilityState) -> None:
         """Store what is in force in a cluster; raise `JournalRefused` or `JournalUnavailable`."""
         request = state_pb2.SetDurabilityStateRequest(
-            request_id=str(uuid.uuid4()), owner=node or "recovery", durability_state=state, force=True
+            request_id=str(new_uuid()), owner=node or "recovery", durability_state=state, force=True
         )
         await _call("", self.state.SetDurabilityState(request, timeout=_WRITE_TIMEOUT_S))
 

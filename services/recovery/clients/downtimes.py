@@ -19,6 +19,7 @@ from services.recovery.core.plan.returned_server import OWNER, REASON, recovered
 from services.recovery.node.state import NodeState
 from services.recovery.ports import Consensus, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import utc_now
+from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -100,7 +101,7 @@ class LostDowntimes:
     async def end(self, instance: InstanceKey, reason: str = "it has returned") -> None:
         """End the downtime of one replica, if consensus responds."""
         try:
-            await self._consensus.end_downtime(str(uuid.uuid4()), instance, OWNER, reason)
+            await self._consensus.end_downtime(str(new_uuid()), instance, OWNER, reason)
         except (JournalUnavailable, JournalRefused) as error:
             log.info("recovery.downtime_not_ended", extra={"instance": str(instance), "problem": str(error)})
         else:

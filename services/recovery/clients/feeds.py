@@ -25,6 +25,7 @@ from services.recovery.messages.convert import judged_in, leadership_from_proto,
 from services.recovery.node.state import NodeState
 from services.shared.registry.items import changes_registry
 from services.shared.runtime.grpc_client import follow, resubscribe
+from services.shared.runtime.system import in_thread
 from services.shared.topology.convert import (
     cluster_from_proto,
     instance_from_proto,
@@ -205,7 +206,7 @@ def _read_ahead(instances: Iterable[Instance]) -> None:
     """Parse long GTID sets outside the event loop, before a plan needs them: 5 MB take 0.3 s, once."""
     for instance in instances:
         if len(instance.executed_gtid_set) > _LONG:
-            asyncio.get_running_loop().run_in_executor(None, executed, instance)
+            in_thread(executed, instance)
 
 
 def _readable(messages: Iterable[journal_pb2.RecoveryRecord]) -> list[Record]:

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import logging
 import threading
-import time
+import time  # noqa: TID251  Only the threads of the executor sleep.
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final, NoReturn
@@ -232,7 +232,7 @@ class LeaseChecks:
         self._holder = holder
         self._open_one = open_one
         self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="lease", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="lease", daemon=True)  # noqa: TID251  An adapter.
 
     def start(self) -> None:
         self._thread.start()

@@ -27,8 +27,10 @@ from services.recovery.core.health import group
 from services.recovery.core.hooks import HookPoint, Hooks, RunProgram
 from services.recovery.node.node import RecoveryNode
 from services.recovery.settings import RecoverySettings
+from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
+from services.shared.runtime.grpc_client import end_if_cancelled
+from services.shared.runtime.system import in_thread
 
 T = TypeVar("T")
 
@@ -46,6 +48,9 @@ class Logins(Protocol):
     @property
     def problems(self) -> Mapping[str, Condition]: ...
 
+    async def run(self) -> None:
+        """Check logins until cancelled."""
+
 
 class GroupWatch:
     """Polls the services of this node, and recovery on the other nodes."""
@@ -57,12 +62,16 @@ class GroupWatch:
         feeds: Feeds,
         logins: Logins,
         router_errors: Callable[[], Sequence[str]],
+        open_channel: OpenChannel,
+        gateway_serves: Callable[[], Awaitable[bool]],
     ) -> None:
         self._settings = settings
         self._node = node
         self._feeds = feeds
         self._logins = logins
         self._router_errors = router_errors
+        self._open_channel = open_channel
+        self._gateway_serves = gateway_serves
         self._version = version("primacy")
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._status: consensus_pb2.GetStatusResponse | None = None
@@ -128,7 +137,7 @@ class GroupWatch:
 
     def _channel(self, endpoint: str) -> grpc.aio.Channel:
         if endpoint not in self._channels:
-            self._channels[endpoint] = open_channel(endpoint, self._settings)
+            self._channels[endpoint] = self._open_channel(endpoint)
         return self._channels[endpoint]
 
     async def _read_status(self) -> None:
@@ -154,8 +163,8 @@ class GroupWatch:
         probes, findings, gateway_serves, problems = await asyncio.gather(
             _or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
             _or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
-            _gateway_serves(settings),
-            asyncio.to_thread(self._file_problems),
+            self._gateway_serves(),
+            in_thread(self._file_problems),
         )
         if not gateway_serves:
             problems.append(group.service_down(name, "gateway"))
@@ -186,7 +195,7 @@ async def _or_none(call: Awaitable[T]) -> T | None:
         return None
 
 
-async def _gateway_serves(settings: RecoverySettings) -> bool:
+async def is_gateway_serving(settings: RecoverySettings) -> bool:
     """Return whether the gateway of this node is healthy; True if the node has none."""
     if not settings.gateway_endpoint:
         return True

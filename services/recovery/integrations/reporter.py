@@ -7,7 +7,6 @@ trace and one message.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Final
@@ -26,7 +25,7 @@ from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.node.policy import Policies
 from services.recovery.node.state import NodeState
 from services.recovery.ports import CallHook, SideEffectHandler
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.spans import PastSpan
 from services.shared.runtime.telemetry import add_gauge, conventional
 
@@ -143,10 +142,10 @@ class SideEffectMetrics:
     def of_hooks(self, call: CallHook) -> CallHook:
 
         async def counted(called: HookCall) -> HookOutcome:
-            began = time.monotonic()
+            began = monotonic_s()
             outcome = await call(called)
             facts = {"hook": called.hook.subject, "outcome": _word(outcome.succeeded)}
-            self._hooks.record(time.monotonic() - began, facts)
+            self._hooks.record(monotonic_s() - began, facts)
             return outcome
 
         return counted
@@ -154,10 +153,10 @@ class SideEffectMetrics:
     def of_stores(self, stores: SideEffectHandler) -> SideEffectHandler:
 
         async def counted(command: Command, guard: LeaseGuard) -> StepResult:
-            began = time.monotonic()
+            began = monotonic_s()
             result = await stores(command, guard)
             facts = {"store": command.step.subject, "outcome": _word(result.state is StepState.DONE)}
-            self._stores.record(time.monotonic() - began, facts)
+            self._stores.record(monotonic_s() - began, facts)
             return result
 
         return counted

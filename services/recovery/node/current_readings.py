@@ -70,10 +70,10 @@ class CurrentReadings:
         if not old:
             return
         reading = [asyncio.ensure_future(self._executor.read(member)) for member in old]
-        done, late = await asyncio.wait(reading, timeout=_BUDGET_S)
-        for task in late:
+        _, late = await asyncio.wait(reading, timeout=_BUDGET_S)
+        read = [task.result() for task in reading if task not in late]
+        for task in reading:
             task.cancel()
-        read = (task.result() for task in done)
         self._read.update({server.key: server for server in read if server.reading.last_check_valid})
 
 

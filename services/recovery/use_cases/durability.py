@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -30,7 +29,7 @@ from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.recovery.use_cases.new_recoveries import reconciliation
 from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.durability import why_not_in_force
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
@@ -89,11 +88,11 @@ class DurabilityKeeper:
         for cluster_id in sorted(changed, key=lambda key: self._schedules[key].compared_s)[:_COMPARED_PER_TICK]:
             schedule, facts = self._schedules[cluster_id], self._facts(state.primaries[cluster_id])
             if facts is not None and facts != schedule.facts:
-                schedule.due_s, schedule.pause_s = min(schedule.due_s, time.monotonic()), _TICK_S
+                schedule.due_s, schedule.pause_s = min(schedule.due_s, monotonic_s()), _TICK_S
             schedule.version, schedule.facts, schedule.compared_s = (
                 state.version_of(cluster_id),
                 facts,
-                time.monotonic(),
+                monotonic_s(),
             )
 
     def _facts(self, primary: PublishedPrimary) -> object:
@@ -115,7 +114,7 @@ class DurabilityKeeper:
 
     def _due(self) -> list[str]:
         """Return the clusters to check now, first those with an enforced durability."""
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         busy = self._checking | {key for key in self._recoveries.clusters if not self._is_copying(key)}
         due = [key for key, schedule in self._schedules.items() if schedule.due_s <= now_s and key not in busy]
         if due and self._state.is_failing_over(utc_now()):
@@ -146,7 +145,7 @@ class DurabilityKeeper:
         self._checking.discard(cluster_id)
         schedule.pause_s = _ROUTINE_S if is_settled else min(1.5 * schedule.pause_s, _ROUTINE_S)
         if not is_settled or self._node.policies.policy(cluster_id).durability:
-            schedule.due_s = min(schedule.due_s, time.monotonic() + schedule.pause_s)
+            schedule.due_s = min(schedule.due_s, monotonic_s() + schedule.pause_s)
 
     async def _check(self, primary: PublishedPrimary, schedule: _Schedule) -> bool:
         """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
@@ -188,7 +187,7 @@ class DurabilityKeeper:
 
     def _start(self, primary: PublishedPrimary, schedule: _Schedule, steps: object) -> bool:
         """Start a reconciliation, unless the same steps were tried too recently; return whether it was started."""
-        now_s, attempt = time.monotonic(), (steps, self._state.registry.policy_revision)
+        now_s, attempt = monotonic_s(), (steps, self._state.registry.policy_revision)
         is_repeated = attempt == schedule.attempted
         if is_repeated and now_s < schedule.retry_s:
             return False

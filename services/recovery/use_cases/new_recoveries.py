@@ -14,6 +14,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Record
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.node.node import RecoveryNode
 from services.shared.runtime.clock import utc_now
+from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import running_span
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -131,7 +132,7 @@ def _new(
     **facts: Any,
 ) -> Recovery:
     now, request = utc_now(), running_span()
-    recovery_id = recovery_id or str(uuid.uuid4())
+    recovery_id = recovery_id or str(new_uuid())
     return Recovery(
         recovery_id,
         kind,

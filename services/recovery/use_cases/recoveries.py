@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
@@ -30,7 +29,7 @@ from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.recovery.runner import RecoveryRunner
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.trace_context import continue_trace
@@ -366,7 +365,7 @@ class StartSlots:
     One without a new step for three seconds is waiting for its servers, and does not delay others.
     """
 
-    def __init__(self, clock_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock_s: Callable[[], float] = monotonic_s) -> None:
         self._clock_s = clock_s
         self._moved: dict[str, tuple[int, float]] = {}
 
@@ -397,25 +396,25 @@ class SurveyPace:
 
     @property
     def is_due(self) -> bool:
-        return time.monotonic() >= self._due_s
+        return monotonic_s() >= self._due_s
 
     @property
     def rest_s(self) -> float:
-        return max(0.0, self._due_s - time.monotonic())
+        return max(0.0, self._due_s - monotonic_s())
 
     def begin(self) -> None:
-        self._begun_s, self._worked_s = time.monotonic(), 0.0
+        self._begun_s, self._worked_s = monotonic_s(), 0.0
 
     async def yield_to_loop(self) -> None:
         """Let other tasks run if this check has not done so recently; call it between any two pieces of work."""
-        worked_s = time.monotonic() - self._begun_s
+        worked_s = monotonic_s() - self._begun_s
         if worked_s >= _SLICE_S:
             self._worked_s += worked_s
             await asyncio.sleep(0)
-            self._begun_s = time.monotonic()
+            self._begun_s = monotonic_s()
 
     def end(self) -> None:
         """End a check; the next one is due after a pause."""
-        now_s = time.monotonic()
+        now_s = monotonic_s()
         self._worked_s += now_s - self._begun_s
         self._due_s = now_s + _REST * self._worked_s if self._worked_s > _FREE_S else now_s

@@ -11,8 +11,6 @@ import contextlib
 import json
 import logging
 import re
-import secrets
-import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, Protocol
@@ -27,11 +25,13 @@ from google.rpc import error_details_pb2, status_pb2
 from primacy.consensus.v1 import audit_pb2 as pb
 
 from services.shared.runtime.callers import PRESENTED_CALLER, current_caller
+from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.identification import address_of
 from services.shared.runtime.interceptors import HandlerInterceptor
 from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.status import shown
+from services.shared.runtime.system import random_bits
 
 MAX_TEXT: Final = 2_000
 """Approximate maximum size of a text in bytes."""
@@ -180,7 +180,7 @@ class AuditInterceptor(HandlerInterceptor):
 
     @contextlib.contextmanager
     def _recording(self, method: str, request: bytes, context: Any) -> Iterator[pb.AuditRecord]:
-        record, begun = pb.AuditRecord(method=method, node=self._node), time.monotonic()
+        record, begun = pb.AuditRecord(method=method, node=self._node), monotonic_s()
         with _no_call_fails(method):
             self._begin(record, request, context.peer())
         try:
@@ -189,13 +189,13 @@ class AuditInterceptor(HandlerInterceptor):
             record.status = grpc.StatusCode.CANCELLED.name
             raise
         finally:
-            record.duration.FromMilliseconds(round((time.monotonic() - begun) * 1_000))
+            record.duration.FromMilliseconds(round((monotonic_s() - begun) * 1_000))
             with _no_call_fails(method):
                 self._end(record, context)
 
     def _begin(self, record: pb.AuditRecord, request: bytes, peer: str) -> None:
-        now_ms = time.time_ns() // 1_000_000
-        record.audit_id, record.address = f"{now_ms:012x}-{secrets.token_hex(8)}", address_of(peer)
+        now_ms = wall_clock_ms()
+        record.audit_id, record.address = f"{now_ms:012x}-{random_bits(64):016x}", address_of(peer)
         record.start_time.FromMilliseconds(now_ms)
         if len(request) > _MAX_REQUEST:  # Parsing takes long, and the caller may have no role.
             record.arguments = f"{len(request)} bytes"

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import json
 import logging
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final, Self, TypeVar
@@ -20,6 +19,7 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
 
 from services.shared.runtime.callers import FORWARDED_CALLER, PRESENTED_CALLER, Caller, current_caller, set_caller
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DomainError, InvalidField
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.identification import UNKNOWN, Identity, address_of, identity_of_caller, service_user
@@ -66,12 +66,12 @@ class RolesFile:
             Roles if path is None else Reloading(lambda: Roles.parse(path.read_text(encoding="utf-8")), path)
         )
         self._roles = self._load()
-        self._read_again_at = time.monotonic() + _REREAD_S
+        self._read_again_at = monotonic_s() + _REREAD_S
 
     def roles(self) -> Roles:
         """Return the roles, which are at most a second old."""
-        if time.monotonic() >= self._read_again_at:
-            self._read_again_at = time.monotonic() + _REREAD_S
+        if monotonic_s() >= self._read_again_at:
+            self._read_again_at = monotonic_s() + _REREAD_S
             self._roles = self._load()
         return self._roles
 
@@ -171,7 +171,7 @@ class AuthorizationInterceptor(HandlerInterceptor):
 
     def _authenticated(self, credentials: CallerCredentials) -> Caller:
         """Return the caller, or raise `TokenRefused`; the audit record then names the sender of the token."""
-        roles, now = self._file.roles(), datetime.now(UTC)
+        roles, now = self._file.roles(), utc_now()
         try:
             return caller_of(credentials, roles, now)
         except TokenRefused:
@@ -199,11 +199,11 @@ class AuthorizationInterceptor(HandlerInterceptor):
         self, method: str, credentials: CallerCredentials, messages: AsyncIterator[T]
     ) -> AsyncIterator[T]:
         """Forward the messages of a stream, which may last for months, and check the role every second."""
-        ask_at = time.monotonic() + _REREAD_S
+        ask_at = monotonic_s() + _REREAD_S
         async for message in messages:
-            if time.monotonic() >= ask_at:
+            if monotonic_s() >= ask_at:
                 self._caller(method, credentials)
-                ask_at = time.monotonic() + _REREAD_S
+                ask_at = monotonic_s() + _REREAD_S
             yield message
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from google.protobuf.message import DecodeError
 
 from services.shared.runtime.authorization import RolesFile
 from services.shared.runtime.callers import Caller, current_caller
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.connections import Connections
 from services.shared.runtime.errors import DomainError, InvalidField
 from services.shared.runtime.identification import Identification, address_of, set_identity
@@ -143,7 +143,7 @@ class Arrivals:
 
     def _floods(self, name: str, weight: int) -> bool:
         """Count a call, and return whether its caller has made too many in the last seconds."""
-        now = time.monotonic()
+        now = monotonic_s()
         if now >= self._second_ends:
             self._second_ends = now + 1
             self._arrived.clear()

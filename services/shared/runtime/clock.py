@@ -1,4 +1,4 @@
-"""Clocks. Only the outer layers read them: pure code takes the time as an argument.
+"""The clocks of the current `System`. Only the outer layers read them: pure code takes the time as an argument.
 
 Durations and deadlines use `CLOCK_BOOTTIME`, which includes suspend and is the same for all processes of a host
 (clock_gettime(2)). Wall-clock time is only for display.
@@ -7,29 +7,46 @@ Durations and deadlines use `CLOCK_BOOTTIME`, which includes suspend and is the 
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Final
+
+from services.shared.runtime.system import SYSTEM
 
 SLEW: Final = 0.05
 """Fraction of the elapsed time by which a `SteadyClock` is adjusted towards the wall clock."""
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+def monotonic_s() -> float:
+    """Return seconds since an arbitrary start, for pauses and timeouts within one process; never decreases."""
+    return SYSTEM.get().monotonic_s()
+
+
+def thread_cpu_s() -> float:
+    """Return the processor time that the calling thread has used, in seconds."""
+    return SYSTEM.get().thread_cpu_s()
 
 
 def boottime_ns() -> int:
     """Return the nanoseconds since boot, including suspend; never decreases."""
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    return SYSTEM.get().boottime_ns()
 
 
 def utc_now() -> datetime:
     """Return the wall-clock time in UTC, timezone-aware."""
-    return datetime.now(UTC)
+    return SYSTEM.get().utc_now()
+
+
+def wall_clock_ms() -> int:
+    """Return the wall-clock time in Unix milliseconds."""
+    return (utc_now() - _EPOCH) // _MILLISECOND
 
 
 def boot_id() -> str:
     """Return the id of this boot of the host: values of `boottime_ns` are comparable only within one boot."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    return SYSTEM.get().boot_id()
 
 
 class SteadyClock:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from datetime import timedelta
@@ -22,6 +21,7 @@ from typing import Any, Final, NoReturn, Protocol, Self, TypeVar
 
 import grpc
 
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.status import transport_message
 
@@ -135,14 +135,14 @@ class RenewingChannel(_Channels):
         self._open_one = open_one
         self._changed = self._changes()
         self._channels = [open_one()]
-        self._look_at = time.monotonic() + _LOOK_S
+        self._look_at = monotonic_s() + _LOOK_S
 
     def _changes(self) -> list[int]:
         return [file.stat().st_mtime_ns for file in self._files]
 
     def _next(self) -> grpc.aio.Channel:
-        if time.monotonic() >= self._look_at:
-            self._look_at = time.monotonic() + _LOOK_S
+        if monotonic_s() >= self._look_at:
+            self._look_at = monotonic_s() + _LOOK_S
             try:
                 changed = self._changes()
                 if changed != self._changed:

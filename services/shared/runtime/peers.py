@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Self
 
 import grpc
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc
 
-from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
+from services.shared.runtime.assembly import OpenChannel
+from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.settings import ServiceSettings
 
 log = logging.getLogger(__name__)
 
@@ -25,20 +25,26 @@ class Peers:
     """Channels to one service on the other nodes. The last known members apply while consensus does not respond."""
 
     def __init__(
-        self, service: Service, settings: ServiceSettings, consensus_endpoint: str, fixed: Sequence[str] | None = None
+        self, service: Service, open_channel: OpenChannel, consensus_endpoint: str, fixed: Sequence[str] | None = None
     ) -> None:
-        """Create it in the event loop; call `close` in the end.
+        """Create it in the event loop; as a context manager, it closes its channels in the end.
 
         Args:
             consensus_endpoint: Consensus on this node; empty = there is no group.
             fixed: Endpoints that apply instead of the membership.
         """
         self._service = service
-        self._settings = settings
-        self._consensus = open_channel(consensus_endpoint, settings) if consensus_endpoint and fixed is None else None
+        self._open_channel = open_channel
+        self._consensus = open_channel(consensus_endpoint) if consensus_endpoint and fixed is None else None
         self._opened: dict[str, grpc.aio.Channel] = {}
         self.endpoints: Sequence[str] | None = None if self._consensus is not None else fixed or ()
         """None: the membership is not known yet, or this node has not been added to it."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     async def close(self) -> None:
         for channel in filter(None, (self._consensus, *self._opened.values())):
@@ -46,7 +52,7 @@ class Peers:
 
     def channel(self, endpoint: str) -> grpc.aio.Channel:
         if endpoint not in self._opened:
-            self._opened[endpoint] = open_channel(endpoint, self._settings)
+            self._opened[endpoint] = self._open_channel(endpoint)
         return self._opened[endpoint]
 
     async def current(self) -> Mapping[str, grpc.aio.Channel]:

@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any, Final, NoReturn
 
 import grpc
@@ -19,6 +18,7 @@ import grpc
 from services.shared.runtime.authorization import RolesFile, caller_of, credentials_of
 from services.shared.runtime.call_limits import CallLimits, at_end
 from services.shared.runtime.callers import PRESENTED_CALLER
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.contract import process_of, public_method_descriptors
 from services.shared.runtime.errors import DependencyUnavailable, DomainError
 from services.shared.runtime.forwarding import NEVER
@@ -108,7 +108,7 @@ class _Upstream:
         credentials = credentials_of(context)
         if REQUIRED[method] is Role.VIEWER:  # Other calls must reach the process that records them.
             with suppress(TokenRefused):  # That process refuses the token.
-                caller = caller_of(credentials, self._roles.roles(), datetime.now(UTC))
+                caller = caller_of(credentials, self._roles.roles(), utc_now())
                 await self._limits.admit(caller, streaming=streaming)
         metadata = [(key, value) for key, value in context.invocation_metadata() or () if key in _PASSED_ON]
         metadata.append((PRESENTED_CALLER, credentials.serialise()))

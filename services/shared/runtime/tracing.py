@@ -6,7 +6,6 @@ a trace, one that reads begins a trace with a certain probability, and probes an
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from typing import Any, Final
@@ -31,6 +30,7 @@ from opentelemetry.trace import SpanContext, Status, StatusCode, Tracer
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.spans import PastSpan
+from services.shared.runtime.system import random_bits
 from services.shared.runtime.trace_context import running_span, sampled_span
 
 _PROBES: Final = ("/grpc.health.", "/primacy.discovery.v1.DiscoveryService/Refresh")
@@ -109,7 +109,7 @@ class Tracing:
             )
         )
         for child in span.children:
-            self._record(child, sampled_span(context.trace_id, secrets.randbits(64) or 1), context)
+            self._record(child, sampled_span(context.trace_id, random_bits(64) or 1), context)
 
     def close(self) -> None:
         """Send the remaining spans, then stop."""

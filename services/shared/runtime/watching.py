@@ -87,7 +87,7 @@ class Watchers(Generic[T]):
         """Create an empty set; each reader may have `limit` unread changes, then they are merged if possible."""
         self._limit = limit
         self._merge = merge
-        self._watchers: set[Watcher[T]] = set()
+        self._watchers: dict[Watcher[T], None] = {}
         self._ended = False
 
     @contextmanager
@@ -96,11 +96,11 @@ class Watchers(Generic[T]):
         watcher: Watcher[T] = Watcher(self._limit, backlog, self._merge)
         if self._ended:
             watcher.end()
-        self._watchers.add(watcher)
+        self._watchers[watcher] = None
         try:
             yield watcher
         finally:
-            self._watchers.discard(watcher)
+            del self._watchers[watcher]
 
     @property
     def count(self) -> int:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import grpc
 
+from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.peers import Peers
-from services.shared.runtime.settings import ServiceSettings
 from tests.integration.consensus.operating import add
 from tests.support.consensus_group import MemberProcess, consensus_group
 from tests.support.eventually import eventually
@@ -22,7 +22,7 @@ def discovery_of(member: MemberProcess) -> str:
 async def test_peers_follow_the_membership_and_outlast_consensus(tmp_path: Path) -> None:
     async with consensus_group(tmp_path, size=1) as group, contextlib.AsyncExitStack() as stack:
         first, second = group.member(1), await group.joiner(stack, 2)
-        of_first, of_second = (Peers(Service.DISCOVERY, ServiceSettings(), one.api_endpoint) for one in (first, second))
+        of_first, of_second = (Peers(Service.DISCOVERY, open_channel, one.api_endpoint) for one in (first, second))
         stack.push_async_callback(of_first.close)
         stack.push_async_callback(of_second.close)
         first.start()

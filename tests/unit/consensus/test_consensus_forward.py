@@ -11,6 +11,7 @@ import grpc
 import pytest
 from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, raft_pb2, raft_pb2_grpc
 
+from services.consensus.assemble import carrying
 from services.consensus.core.errors import MemberDoesNotLead, OutcomeUnknown, RecoveryClosed
 from services.consensus.server import ERRORS
 from services.consensus.transport.forward import MAX_CALLS, Forwarder, ForwardHandler, MethodTable
@@ -256,7 +257,7 @@ async def stub(pair: Pair) -> AsyncIterator[tuple[Any, Follower]]:
     follower = partial(Follower)
     services = frozenset({"primacy.consensus.v1.JournalService"})
     server = grpc.aio.server(
-        interceptors=(ErrorInterceptor(DOMAIN, ERRORS), ForwardInterceptor(pair.forwarder.carry, 5, services))
+        interceptors=(ErrorInterceptor(DOMAIN, ERRORS), ForwardInterceptor(carrying(pair.forwarder.call), 5, services))
     )
     journal_pb2_grpc.add_JournalServiceServicer_to_server(follower, server)
     port = server.add_insecure_port("127.0.0.1:0")

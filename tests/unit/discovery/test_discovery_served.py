@@ -20,8 +20,8 @@ from primacy.topology.v1 import topology_pb2
 from services.analysis.convert import inspection_from_proto
 from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
-from services.discovery.__main__ import filters
 from services.discovery.app import DiscoveryApp, HistoryQueries
+from services.discovery.assemble import filters
 from services.discovery.core.model import Remembered
 from services.discovery.inspection import Inspector
 from services.discovery.resolver import SystemResolver
@@ -61,7 +61,8 @@ class Served:
         self.store = SqlStore.open(f"sqlite:///{directory / 'discovery.db'}")
         self.writer = StoreWriter(self.store, timedelta(milliseconds=20))
         ignored = filters(
-            DiscoverySettings.model_validate({"node": "n1", "allow_instances": ["*"], "ignore_instances": ["^tool"]})
+            DiscoverySettings.model_validate({"node": "n1", "allow_instances": ["*"], "ignore_instances": ["^tool"]}),
+            None,
         )
         clock = SteadyClock()
         settings = settings_for(P)

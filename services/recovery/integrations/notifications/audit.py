@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from hashlib import blake2b
@@ -14,7 +13,7 @@ from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
 
 from services.recovery.integrations.notifications.messages import Notification
 from services.shared.runtime.callers import SERVICE
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import utc_now, wall_clock_ms
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.mapping import time_from_proto, time_to_proto
 from services.shared.runtime.status import transport_message
@@ -56,7 +55,7 @@ class AuditedMessages:
             request.page_token = answer.next_page_token
 
     def note(self, key: str, notification: Notification) -> None:
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = wall_clock_ms()
         recovery = notification.recovery
         self._add(
             audit_pb2.AuditRecord(

@@ -11,7 +11,6 @@ import json
 import logging
 import math
 import os
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -21,7 +20,7 @@ from services.recovery.core.trace import trace_ids
 from services.recovery.integrations.hooks.caller import run_program
 from services.recovery.integrations.notifications.messages import Notification, Severity, Target, digest
 from services.recovery.integrations.notifications.send import VARIABLE
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.interpreter import PYTHON
 from services.shared.runtime.logs import log_with
@@ -192,8 +191,8 @@ class Notifier:
                 if (notification := lost_quorum()) is not None:
                     self.send(notification)
                 continue
-            led_since_s = min(led_since_s, time.monotonic())
-            if time.monotonic() - led_since_s < settle_s:
+            led_since_s = min(led_since_s, monotonic_s())
+            if monotonic_s() - led_since_s < settle_s:
                 continue
             try:
                 if not is_known:

@@ -1,0 +1,164 @@
+"""Connects the parts of discovery to each other and to its ports."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+import grpc
+from primacy.discovery.v1 import discovery_pb2_grpc
+
+from services.discovery.app import DiscoveryApp, HistoryQueries
+from services.discovery.core.classification import LABELS, LAG, Classifiers
+from services.discovery.core.frontier import IgnoreFilters, parse_allowed
+from services.discovery.core.model import Remembered
+from services.discovery.core.naming import Naming
+from services.discovery.group_stream import follow_consensus
+from services.discovery.inspection import Inspector
+from services.discovery.peers import PeersInterceptor, learn
+from services.discovery.ports import Clock, History, Prober, QueryRunner, Resolver, Store
+from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
+from services.discovery.settings import DiscoverySettings
+from services.shared.runtime.assembly import Api, OpenChannel, SetServing
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.peers import Peers
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import SuspicionCause
+
+log = logging.getLogger(__name__)
+
+HEALTH_PERIOD_S: Final = 1.0
+DIRECTORY_WAIT_S: Final = 2.0
+"""How long the start waits for the directory of primaries, which contains the permanent ids of clusters."""
+
+OnSignal = Callable[[InstanceKey, SuspicionCause], None]
+"""Takes a server whose idle connection was closed, or received data; called in the event loop."""
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveryPorts:
+    """The outside of discovery.
+
+    Attributes:
+        open_prober: Returns the prober; the service closes it.
+        queries: Runs the queries that operators configured.
+        writes: Runs write probes on primaries.
+        inspections: Runs the queries of preflights.
+        resolver_of_callers: Resolves names for calls of the API, which may name hosts whose lookup hangs.
+        is_genuine: Returns whether the password may be sent to an endpoint; None = to all that the settings allow.
+        remembered: The content of the store at startup.
+    """
+
+    open_channel: OpenChannel
+    set_serving: SetServing
+    clock: Clock
+    open_prober: Callable[[OnSignal], Prober]
+    queries: QueryRunner
+    writes: QueryRunner
+    inspections: QueryRunner
+    resolver: Resolver
+    resolver_of_callers: Resolver
+    is_genuine: Callable[[InstanceKey], bool] | None
+    store: Store
+    history: History
+    remembered: Remembered
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveryService:
+    """The assembled service.
+
+    Attributes:
+        run: Probes the fleet until cancelled.
+    """
+
+    api: Api
+    app: DiscoveryApp
+    run: Callable[[], Coroutine[Any, Any, None]]
+
+
+def classifiers(settings: DiscoverySettings) -> Classifiers:
+    """Return the queries and patterns that classify instances."""
+    queries = {LABELS: settings.labels_query, LAG: settings.lag_query}
+    return Classifiers({name: query for name, query in queries.items() if query}, re.compile(settings.host_pattern))
+
+
+def filters(settings: DiscoverySettings, is_genuine: Callable[[InstanceKey], bool] | None) -> IgnoreFilters:
+    """Return the filters for ignored endpoints."""
+    return IgnoreFilters(
+        allowed=tuple(map(parse_allowed, settings.allow_instances)),
+        is_genuine=is_genuine,
+        instances=tuple(map(re.compile, settings.ignore_instances)),
+        replicas=tuple(map(re.compile, settings.ignore_replicas)),
+        accounts=tuple(map(re.compile, settings.ignore_accounts)),
+    )
+
+
+@asynccontextmanager
+async def assemble(settings: DiscoverySettings, ports: DiscoveryPorts) -> AsyncIterator[DiscoveryService]:
+    """Yield the service, which does not run yet; close its prober and channels afterwards.
+
+    It first asks the other nodes for the servers that they know, for up to three seconds.
+    """
+    async with Peers(Service.DISCOVERY, ports.open_channel, settings.consensus_endpoint, settings.peers) as peers:
+        channels = await peers.current()
+        learns_later = peers.endpoints is None
+        app = DiscoveryApp(
+            settings,
+            ports.clock,
+            ports.store,
+            ports.remembered,
+            classifiers(settings),
+            filters(settings, ports.is_genuine),
+            Naming(settings.name_method, settings.name_expiry),
+            await learn(ports.remembered, channels),
+        )
+        recovery_user = settings.mysql_user if settings.mysql_reader_user else ""
+        inspection = Inspector(app, ports.inspections, recovery_user, settings.mysql_replication_user)
+        servicer = DiscoveryServicer(app, HistoryQueries(ports.history), ports.resolver_of_callers, inspection)
+
+        def add_servicers(server: grpc.aio.Server) -> None:
+            discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(servicer, server)
+
+        async def run() -> None:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(_keep_health(ports.set_serving, app))
+                if learns_later:
+                    tasks.create_task(_learn_later(app, peers))
+                if endpoint := settings.consensus_endpoint:
+                    directory_read = asyncio.Event()
+                    tasks.create_task(follow_consensus(endpoint, ports.open_channel, app, directory_read))
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(DIRECTORY_WAIT_S):
+                            await directory_read.wait()
+                tasks.create_task(app.run(prober, ports.queries, ports.writes, ports.resolver))
+
+        api = Api(DOMAIN, ERRORS, (SERVICE,), add_servicers, [PeersInterceptor(peers.current)])
+        prober = ports.open_prober(app.on_signal)
+        try:
+            yield DiscoveryService(api, app, run)
+        finally:
+            await prober.close()
+
+
+async def _learn_later(app: DiscoveryApp, peers: Peers) -> None:
+    """Probe the servers that the other nodes know, on a node that started before it knew the members of its group."""
+    await peers.known()
+    learned = await learn(Remembered(), await peers.current())
+    await app.wait_ready()
+    app.discover_many(instance.key for instance in learned.instances)
+
+
+async def _keep_health(set_serving: SetServing, app: DiscoveryApp) -> None:
+    was_serving: bool | None = None
+    while True:
+        if app.serving != was_serving:
+            was_serving = app.serving
+            await set_serving(was_serving)
+            log.info("discovery.health", extra={"serving": was_serving})
+        await asyncio.sleep(HEALTH_PERIOD_S)

@@ -1,0 +1,65 @@
+"""Connects the gateway's routing to its ports. `__main__` adds the HTTP server, and what only relays calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+
+import grpc
+
+from services.gateway.addresses import Addresses, LookUp
+from services.gateway.clusters import Clusters
+from services.gateway.directory import DirectoryFollower
+from services.gateway.routing import Routing
+from services.gateway.settings import GatewaySettings
+from services.shared.runtime.assembly import OpenChannel
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayPorts:
+    """The outside of the routing; `open_wide_channel` returns a channel for hundreds of concurrent calls."""
+
+    open_wide_channel: OpenChannel
+    look_up: LookUp
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayService:
+    """The assembled routing.
+
+    Attributes:
+        channels: To the other services of this node, by name.
+    """
+
+    channels: Mapping[str, grpc.aio.Channel]
+    directory: DirectoryFollower
+    clusters: Clusters
+    routing: Routing
+
+    async def run(self) -> None:
+        """Follow the directory of primaries and the clusters in use, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.directory.run())
+            tasks.create_task(self.clusters.run())
+
+
+@asynccontextmanager
+async def assemble(settings: GatewaySettings, ports: GatewayPorts) -> AsyncIterator[GatewayService]:
+    """Yield the routing, which does not run yet; close its channels afterwards."""
+    endpoints = {
+        "discovery": settings.discovery_endpoint,
+        "analysis": settings.analysis_endpoint,
+        "recovery": settings.recovery_endpoint,
+        "consensus": settings.consensus_endpoint,
+    }
+    async with AsyncExitStack() as stack:
+        channels = {
+            name: await stack.enter_async_context(ports.open_wide_channel(endpoint))
+            for name, endpoint in endpoints.items()
+        }
+        directory = DirectoryFollower(channels["consensus"])
+        clusters = Clusters(directory, channels["discovery"])
+        routing = Routing(directory, clusters, Addresses(ports.look_up, directory.notify_change))
+        yield GatewayService(channels, directory, clusters, routing)

@@ -1,0 +1,337 @@
+"""Connects the parts of recovery to each other and to its ports."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+import grpc
+from primacy.consensus.v1.audit_pb2 import AuditRecord
+from primacy.recovery.v1 import (
+    agent_pb2_grpc,
+    health_pb2_grpc,
+    node_report_pb2_grpc,
+    notification_pb2_grpc,
+    recovery_pb2_grpc,
+    topology_pb2_grpc,
+)
+
+from services.recovery.agent_server import AgentServicer
+from services.recovery.app import RecoveryApp
+from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.downtimes import LostDowntimes
+from services.recovery.clients.feeds import Feeds
+from services.recovery.clients.lease_holder import LeaseHolder, Presence
+from services.recovery.clients.nodes import GroupWatch, Logins
+from services.recovery.clients.server_keys import ServerKeys
+from services.recovery.core.hooks import Hooks
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.health import HealthMonitor
+from services.recovery.integrations.health_metrics import add_health_gauges
+from services.recovery.integrations.hooks.caller import HookCaller
+from services.recovery.integrations.notifications.audit import AuditedMessages
+from services.recovery.integrations.notifications.messages import (
+    Notification,
+    Target,
+    current_events,
+    example,
+    of_lost_quorum,
+)
+from services.recovery.integrations.notifications.notifier import Notifier
+from services.recovery.integrations.publish.proxysql import (
+    ProxysqlAccount,
+    ProxysqlPublisher,
+    ProxysqlServer,
+    wanted_writers,
+)
+from services.recovery.integrations.publish.stores import (
+    StoreAccess,
+    StorePublisher,
+    Stores,
+    open_store,
+    system_resolver,
+    wanted_of,
+)
+from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
+from services.recovery.node.audit import StopNotes, log_stop
+from services.recovery.node.node import RecoveryNode
+from services.recovery.node.policy import Policies
+from services.recovery.node.state import NodeState
+from services.recovery.ports import Executor, SideEffectHandler, SideEffectHandlers
+from services.recovery.server import (
+    ERROR_DOMAIN,
+    ERRORS,
+    FORWARD_WITHIN_S,
+    HEALTH_SERVICE_NAME,
+    NOTIFICATION_SERVICE_NAME,
+    SERVICE_NAME,
+    TOPOLOGY_SERVICE_NAME,
+    HealthServicer,
+    NodeReportServicer,
+    NotificationServicer,
+    RecoveryServicer,
+    carrying,
+    topology_servicer,
+)
+from services.recovery.settings import RecoverySettings
+from services.shared.mysql.connect import KeyPins
+from services.shared.runtime.assembly import Api, OpenChannel, SetServing
+from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
+from services.shared.runtime.forwarding import ForwardInterceptor
+from services.shared.runtime.system import new_uuid
+from services.shared.runtime.telemetry import Telemetry
+
+log = logging.getLogger(__name__)
+
+_AGAIN_S: Final = 5.0
+_SERVICES: Final = (SERVICE_NAME, TOPOLOGY_SERVICE_NAME, NOTIFICATION_SERVICE_NAME, HEALTH_SERVICE_NAME)
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPorts:
+    """The outside of recovery. Hooks, targets, key-value stores and ProxySQL are contacted only if any are configured.
+
+    Attributes:
+        add_audit_record: Queues a record for the audit log of the group.
+        open_executor: Provides the executor for the lifetime of the service, from what the node knows and the pinned
+            keys of servers.
+        logins: Returns the checks of this node's accounts on the servers.
+        gateway_serves: Returns whether the gateway of this node is healthy.
+        hooks: Returns the hooks that are configured now.
+        targets: Returns the targets of notifications that are configured now.
+    """
+
+    open_channel: OpenChannel
+    set_serving: SetServing
+    add_audit_record: Callable[[AuditRecord], None]
+    open_executor: Callable[[NodeState, KeyPins], AbstractContextManager[Executor]]
+    logins: Callable[[RecoveryNode, KeyPins], Logins]
+    gateway_serves: Callable[[], Awaitable[bool]]
+    telemetry: Telemetry
+    hooks: Callable[[], Hooks]
+    targets: Callable[[], tuple[Target, ...]]
+    store_access: StoreAccess
+    proxysql_account: ProxysqlAccount
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryService:
+    """The assembled service.
+
+    Attributes:
+        run: Follows the other services, and runs recoveries while this node leads; until cancelled.
+        stop: Releases the lease and ends all streams; call it after `run` has ended.
+    """
+
+    api: Api
+    app: RecoveryApp
+    health: HealthMonitor
+    holder: LeaseHolder
+    keys: ServerKeys
+    run: Callable[[], Coroutine[Any, Any, None]]
+    stop: Callable[[], Awaitable[None]]
+
+
+@asynccontextmanager
+async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIterator[RecoveryService]:
+    """Yield the service, which does not run yet; close its executor and channels afterwards."""
+    node_state, telemetry = NodeState(), ports.telemetry
+    policies = Policies(node_state, PlanningPolicy(mode=settings.policy))
+    calls = SideEffectMetrics(telemetry.meter)
+    async with (
+        ports.open_channel(settings.discovery_endpoint) as discovery,
+        ports.open_channel(settings.analysis_endpoint) as analysis,
+        ports.open_channel(settings.consensus_endpoint) as consensus_channel,
+        AsyncExitStack() as stack,
+    ):
+        consensus = ConsensusClient(consensus_channel)
+        sent = AuditedMessages(consensus_channel, ports.add_audit_record, settings.node)
+        notifier = Notifier(
+            ports.targets, (settings.link_url, settings.trace_url), sent, lambda: node_state.leadership.local
+        )
+        reporter = Reporter(settings.node, node_state, policies, telemetry.meter, telemetry.tracing, notifier)
+        node_state.on_begin, node_state.on_end = reporter.began, reporter.ended
+        keys = ServerKeys(partial(consensus.pin_server_key, settings.node))
+        executor = stack.enter_context(ports.open_executor(node_state, keys))
+        stops = StopNotes(log_stop, consensus.note_stop)
+        stores = stores_of(settings, ports.store_access, node_state)
+        proxies = proxysql_of(
+            settings, ports.proxysql_account, node_state, lambda: holder.live and node_state.leadership.local
+        )
+        caller = HookCaller(settings, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
+        stack.callback(caller.close)
+        lost = LostDowntimes(
+            consensus,
+            node_state,
+            lambda cluster_id: policies.policy(cluster_id).lost_downtime,
+            lambda: holder.live and node_state.leadership.local,
+        )
+        by_kind: dict[StepKind, SideEffectHandler] = {
+            StepKind.HOOK: caller.execute,
+            StepKind.STORE: calls.of_stores(stores.execute),
+            StepKind.DOWNTIME: lost.execute,
+            StepKind.END_DOWNTIME: lost.execute,
+        }
+        changed = asyncio.Event()
+        session_id = str(new_uuid())
+        holder = LeaseHolder(
+            consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=lambda: feeds.able()
+        )
+        agents: AgentServicer = AgentServicer(lambda: node, lambda: group.recovery_endpoints, settings.tls_cert_file)
+        node = RecoveryNode(
+            settings.node,
+            node_state,
+            policies,
+            holder,
+            consensus,
+            executor,
+            stops,
+            settings.drain_timeout,
+            SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, lost.end),
+            agents,
+        )
+        app = RecoveryApp(node)
+        durability = app.durability_keeper(partial(consensus.set_durability_state, settings.node))
+
+        def events() -> Iterable[Notification]:
+            return current_events(
+                [record.recovery for record in node_state.records.values()],
+                app.known_blocked,
+                node_state.findings,
+                health.fleet,
+                health.clusters.values(),
+                lambda cluster_id: policies.policy(cluster_id).block_period,
+                utc_now(),
+            )
+
+        def lost_quorum() -> Notification | None:
+            return of_lost_quorum(health.fleet, utc_now()) if group.view().reports_lost_quorum else None
+
+        def take_note() -> None:
+            changed.set()
+            agents.notice()
+            stores.notice()
+            proxies.notice()
+            app.consider()
+
+        feeds = Feeds(
+            node_state,
+            discovery,
+            analysis,
+            consensus,
+            settings.stream_silence,
+            take_note,
+            lambda leads: holder.note_leadership(leads=leads),
+            keys.apply,
+        )
+        presence = Presence(consensus, session_id, feeds.able)
+        logins = ports.logins(node, keys)
+        group = GroupWatch(
+            settings,
+            node,
+            feeds,
+            logins,
+            lambda: [*filter(None, proxies.errors.values()), *stores.errors],
+            ports.open_channel,
+            ports.gateway_serves,
+        )
+        health = HealthMonitor(app, group.view)
+        add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
+        make_gauges(
+            telemetry.meter, lambda: stores.right, lambda: node_state.open_count, lambda: len(app.known_blocked)
+        )
+
+        def add_servicers(server: grpc.aio.Server) -> None:
+            topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
+            recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
+            agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
+            health_pb2_grpc.add_HealthServiceServicer_to_server(HealthServicer(health, node_state.cluster_of), server)
+            node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(NodeReportServicer(group.report), server)
+            testing = NotificationServicer(lambda: notifier.send_test(example(utc_now())))
+            notification_pb2_grpc.add_NotificationServiceServicer_to_server(testing, server)
+
+        async def run() -> None:
+            async with asyncio.TaskGroup() as tasks:
+                for part in (
+                    app.run(),
+                    holder.run(),
+                    presence.run(),
+                    stops.run(),
+                    apart(keys.run),
+                    stores.run(),
+                    proxies.run(),
+                    lost.run(),
+                    apart(durability.run),
+                    *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
+                    apart(partial(notifier.watch, events, lost_quorum)),
+                    report_health(ports.set_serving, feeds, changed),
+                    feeds.run(),
+                ):
+                    tasks.create_task(part)
+
+        async def stop() -> None:
+            await holder.release()
+            health.end_watches()
+            agents.end_streams()
+
+        forwarding = ForwardInterceptor(carrying(ports.open_channel), FORWARD_WITHIN_S)
+        api = Api(ERROR_DOMAIN, ERRORS, _SERVICES, add_servicers, [forwarding])
+        yield RecoveryService(api, app, health, holder, keys, run, stop)
+
+
+def proxysql_of(
+    settings: RecoverySettings, account: ProxysqlAccount, node_state: NodeState, leads: Callable[[], bool]
+) -> ProxysqlPublisher:
+    """Return the publisher that updates ProxySQL servers while this node leads."""
+    return ProxysqlPublisher(
+        [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
+        lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
+        lambda: (
+            leads(),
+            node_state.publications,
+            [record.recovery.recovery_id for record in node_state.open_records()],
+        ),
+        settings.key_value_interval,
+    )
+
+
+def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeState) -> Stores:
+    """Return the key-value stores that publish the primaries; must be called in the event loop."""
+    resolve = system_resolver(settings.key_value_timeout)
+    publishers = [
+        StorePublisher(
+            open_store(address, access),
+            resolve,
+            settings.key_value_prefix,
+            partial(wanted_of, node_state),
+            settings.key_value_interval,
+        )
+        for address in settings.key_value_stores
+    ]
+    return Stores(node_state, publishers)
+
+
+async def apart(part: Callable[[], Awaitable[None]]) -> None:
+    """Run a component that no recovery depends on; after an error, log it and start the component again."""
+    while True:
+        try:
+            return await part()
+        except Exception:
+            log.exception("recovery.report_failed")
+            await asyncio.sleep(_AGAIN_S)
+
+
+async def report_health(set_serving: SetServing, feeds: Feeds, changed: asyncio.Event) -> None:
+    serving: bool | None = None
+    while True:
+        if feeds.serving is not serving:
+            serving = feeds.serving
+            await set_serving(serving)
+        await changed.wait()
+        changed.clear()
