@@ -1,0 +1,297 @@
+"""The two threads of a replica: the receiver (IO thread) and the applier (SQL thread)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from services.shared.mysql.errors import MysqlError
+from services.shared.topology.channel import BinlogPosition, ThreadState
+from tests.simulation.model.data import ChannelInfo, Relayed, Transaction, is_report
+from tests.simulation.model.session import Account, Session, connect
+
+if TYPE_CHECKING:
+    from tests.simulation.model.server import Server
+
+_CANNOT_CONNECT, _DUPLICATE_KEY, _PARALLEL_INCONSISTENT = 2003, 1062, 1756
+_STOP_CONNECTING_S: Final = 2.0
+"""How long a receiver takes to stop while it connects to a silent host."""
+
+
+@dataclass(eq=False, slots=True)
+class Dump:
+    """The connection of a replica, as its source knows it; `sent` is an index in the history of the source."""
+
+    session: Session
+    host: str
+    server_id: int
+    server_uuid: str
+    acknowledges: bool
+    sent: int
+
+
+class Channel:
+    """The state of a server's channel in one process; its configuration and its relay log are in the data.
+
+    Attributes:
+        acknowledges: The setting with which the receiver was started.
+        received: MariaDB's `Gtid_IO_Pos`.
+        has_half: The relay log ends in an incomplete transaction.
+        contact_s: When the last transaction or heartbeat arrived; None = none has.
+        busy_until_s: The applier executes one long statement until then.
+    """
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._world = server.world
+        self._receiver: asyncio.Task[None] | None = None
+        self._applier: asyncio.Task[None] | None = None
+        self._is_dialling = self._is_committing = False
+        self.io_state = self.sql_state = ThreadState.OFF
+        self.io_errno = self.sql_errno = self.heartbeat_count = self.source_server_id = 0
+        self.source_uuid = ""
+        self.acknowledges = self.has_half = False
+        self.received: Transaction | None = None
+        self.read_position: BinlogPosition | None = None
+        self.executed_position: BinlogPosition | None = None
+        self.contact_s: float | None = None
+        self.busy_until_s = 0.0
+
+    @property
+    def info(self) -> ChannelInfo:
+        assert self._server.data.channel is not None
+        return self._server.data.channel
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.io_state is self.sql_state is ThreadState.OFF
+
+    @property
+    def replicates(self) -> bool:
+        return self.io_state is self.sql_state is ThreadState.ON
+
+    def configure(self, info: ChannelInfo | None) -> None:
+        """Store another configuration, or remove the channel."""
+        self._server.data.channel_history.append((self._world.now_s, info))
+
+    def discard_relay_log(self) -> None:
+        self._server.data.discard_relay_log()
+        self.has_half, self.received, self.read_position = False, None, self.executed_position
+
+    def forget_source(self) -> None:
+        """Clear all that the channel knows of its source."""
+        self.executed_position = self.contact_s = None
+        self.io_errno = self.sql_errno = self.heartbeat_count = 0
+        self.discard_relay_log()
+
+    def start(self, *, receiver: bool, applier: bool) -> None:
+        server = self._server
+        if self.is_stopped and not server.release.keeps_relay_log:
+            self.discard_relay_log()
+            is_current = self.info.using_gtid == "current_pos"
+            self.received = server.data.current_position(server.server_id) if is_current else server.data.replicated
+        if receiver and self.io_state is ThreadState.OFF:
+            self.io_state, self.io_errno = ThreadState.CONNECTING, 0
+            self.acknowledges = server.variables.replica_enabled
+            self._receiver = server.spawn(self._receive())
+        if applier and self.sql_state is ThreadState.OFF:
+            self.sql_state, self.sql_errno = ThreadState.ON, 0
+            self._applier = server.spawn(self._apply())
+
+    async def stop(self, *, receiver: bool, applier: bool) -> None:
+        """Stop threads. The applier first completes a transaction that it has begun, whatever that waits for."""
+        if receiver and self._receiver is not None:
+            is_dialling, thread, self._receiver = self._is_dialling, self._receiver, None
+            thread.cancel()
+            await asyncio.sleep(_STOP_CONNECTING_S if is_dialling else 0)
+            self.io_state, self.acknowledges = ThreadState.OFF, False
+            self._world.changed()
+        if receiver:
+            await self._world.until(lambda: self.io_state is ThreadState.OFF or self._receiver is not None)
+        while applier and self._is_committing:
+            await self._world.until(lambda: not self._is_committing)
+        if applier and self._applier is not None:
+            self._applier.cancel()
+            self.sql_state = ThreadState.OFF
+
+    def kill_waiting_applier(self) -> None:
+        """Kill MySQL's parallel applier if it waits for the rest of a transaction; that leaves an error."""
+        is_waiting = self.has_half and self.io_state is ThreadState.OFF and not self._server.data.relay_log
+        if is_waiting and self._applier is not None and self.sql_state is ThreadState.ON:
+            self._applier.cancel()
+            self.sql_state, self.sql_errno = ThreadState.OFF, _PARALLEL_INCONSISTENT
+
+    # The receiver.
+
+    async def _receive(self) -> None:
+        failure_count = 0
+        while failure_count <= self.info.retry_count:
+            session = await self._connect()
+            if session is None:
+                failure_count += 1
+                self.io_errno = _CANNOT_CONNECT
+                await asyncio.sleep(self.info.retry_s)
+                continue
+            try:
+                first = self._first_to_send(session.server)
+                if first is None:
+                    self.io_errno = self._server.release.fatal_error
+                    break
+                failure_count = 0
+                await self._stream(session, first)
+            finally:
+                session.close()
+            self.io_state = ThreadState.CONNECTING
+        self.io_state, self.acknowledges, self._receiver = ThreadState.OFF, False, None
+        self._world.changed()
+
+    async def _connect(self) -> Session | None:
+        server = self._server
+        await self._world.until(lambda: server.runs)
+        source = self._world.server_at(self.info.source)
+        self._is_dialling = source is None or source.hung or not self._world.is_open(server.host, source.host)
+        try:
+            return await connect(
+                self._world, server.host, self.info.source, Account.REPLICATION, server.variables.net_timeout_s
+            )
+        except MysqlError:
+            return None
+        finally:
+            self._is_dialling = False
+
+    def _first_to_send(self, source: Server) -> int | None:
+        """Return the index at which a source starts to send; None = it cannot serve this replica."""
+        data, log, first_kept = self._server.data, source.data, source.data.files[0].start
+        if not source.release.mariadb:
+            claimed = data.executed.numbers_of(log.server_uuid) | data.retrieved.numbers_of(log.server_uuid)
+            logged = {transaction.number for transaction in log.history if transaction.server_uuid == log.server_uuid}
+            return first_kept if claimed <= logged and all(map(self._has, log.purged)) else None
+        if self.received is None:
+            return None if first_kept else 0
+        for index, transaction in enumerate(log.history):
+            # Without `gtid_strict_mode`, a number that the writer has skipped stands for its next one.
+            if transaction.server_id == self.received.server_id and transaction.number >= self.received.number:
+                first = index + (transaction.number == self.received.number)
+                return first if first >= first_kept else None
+        is_equal = log.replicated is not None and log.replicated.mariadb_gtid == self.received.mariadb_gtid
+        return len(log.history) if is_equal else None
+
+    def _has(self, transaction: Transaction) -> bool:
+        return transaction in self._server.data.executed or transaction in self._server.data.retrieved
+
+    async def _stream(self, session: Session, first: int) -> None:
+        """Receive until the source closes the connection, or is silent for the net timeout."""
+        server, source, world = self._server, session.server, self._world
+        dump = Dump(session, server.host, server.server_id, server.data.server_uuid, self.acknowledges, first)
+        source.dumps = [*(other for other in source.dumps if other.server_id != server.server_id), dump]
+        self.io_state, self.io_errno, self.has_half = ThreadState.ON, 0, False
+        self.source_uuid, self.source_server_id = source.data.server_uuid, source.server_id
+        heard_s = world.now_s
+
+        def is_linked() -> bool:
+            return server.runs and not server.stalled and world.is_open(server.host, source.host)
+
+        def is_flowing() -> bool:
+            return is_linked() and source.runs and session.is_open
+
+        def has_news() -> bool:
+            return (not session.is_open or (dump.sent < len(source.data.history) and source.runs)) and is_linked()
+
+        while session.is_open or not is_linked():
+            if dump.sent == len(source.data.history) and is_flowing():
+                self._reach(source.data.end)
+            timeout_s = heard_s + server.variables.net_timeout_s - world.now_s
+            if timeout_s <= 0 and server.runs and not server.stalled:
+                return
+            if not await world.until(has_news, min(self.info.heartbeat_s, timeout_s) if timeout_s > 0 else 1):
+                if is_flowing():
+                    self.heartbeat_count += 1
+                    heard_s = self.contact_s = world.now_s
+                continue
+            count = len(source.data.history)
+            await asyncio.sleep(world.delay_s(source.host, server.host))
+            while dump.sent < count and is_flowing():
+                await self._transfer(dump, is_flowing)
+                heard_s = world.now_s
+
+    async def _transfer(self, dump: Dump, is_flowing: Callable[[], bool]) -> None:
+        """Receive one transaction, unless the flow ends within it, and acknowledge it."""
+        server, source, world = self._server, dump.session.server, self._world
+        transaction = source.data.history[dump.sent]
+        if not server.release.mariadb and self._has(transaction):
+            dump.sent += 1
+            return
+        self.contact_s = world.now_s
+        if transaction.transfer_s:
+            self.has_half = True
+            if await world.until(lambda: not is_flowing(), transaction.transfer_s):
+                return
+        end = source.data.position_after(max(dump.sent, source.data.files[0].start))
+        dump.sent += 1
+        self.has_half, self.received, self.read_position, self.contact_s = False, transaction, end, world.now_s
+        if transaction.server_id != server.server_id:
+            server.data.relay_log.append(Relayed(transaction, end))
+            server.data.retrieved.add(transaction)
+        if dump.acknowledges:
+            asyncio.get_running_loop().call_later(
+                world.delay_s(server.host, source.host), _acknowledge, dump, dump.sent
+            )
+        world.changed()
+
+    def _reach(self, position: BinlogPosition) -> None:
+        self.read_position = position
+        if self.sql_state is ThreadState.ON and not self._server.data.relay_log and not self._is_committing:
+            self.executed_position = position
+
+    # The applier.
+
+    async def _apply(self) -> None:
+        server, world = self._server, self._world
+        while not self.sql_errno:
+            await world.until(lambda: server.data.relay_log and server.runs)
+            if not server.data.relay_log:
+                continue
+            transaction, end = server.data.relay_log[0]
+            if (early_s := transaction.commit_s + self.info.delay_s - world.now_s) > 0:
+                await asyncio.sleep(early_s)
+                continue
+            self._is_committing = True
+            if self.busy_until_s > world.now_s:
+                await asyncio.sleep(self.busy_until_s - world.now_s)
+            self.sql_errno = await self.execute(transaction)
+            if not self.sql_errno and server.data.relay_log:
+                server.data.relay_log.popleft()
+                self.executed_position = end if server.data.relay_log else self.read_position
+            self._is_committing = False
+            world.changed()
+            await asyncio.sleep(0)  # A pending stop takes effect between two transactions.
+        self.sql_state = ThreadState.OFF
+
+    async def execute(self, transaction: Transaction) -> int:
+        """Apply a replicated transaction; return the number of an error, or 0."""
+        server, data = self._server, self._server.data
+        while server.holders():
+            await self._world.until(lambda: not server.holders())
+        if not server.release.mariadb and transaction in data.executed:
+            return 0
+        is_filtered = server.has_filter and is_report(transaction.row)
+        if transaction.row in data.rows and not is_filtered:
+            return _DUPLICATE_KEY
+
+        def logged() -> Transaction:
+            data.replicated = transaction
+            return transaction._replace(row=None) if is_filtered else transaction
+
+        if is_filtered and not server.release.logs_filtered:
+            logged()
+        else:
+            await server.commit(logged)
+        return 0
+
+
+def _acknowledge(dump: Dump, count: int) -> None:
+    source = dump.session.server
+    if dump in source.dumps and source.world.is_open(dump.host, source.host):
+        source.take_acknowledgement(dump.server_id, count)

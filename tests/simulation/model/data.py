@@ -1,0 +1,241 @@
+"""The data directory of a server: its rows, its binary log, and the configuration of its channel.
+
+GTIDs are implemented here a second time on purpose: a mistake in the product's arithmetic must not be in its judge too.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.key import InstanceKey
+
+_HEAD_BYTES: Final = 200
+_TRANSACTION_BYTES: Final = 300
+_REPORTS: Final = 4
+
+
+class Transaction(NamedTuple):
+    """One transaction. Its GTID is `server_uuid:number` on MySQL, and `0-server_id-number` on MariaDB.
+
+    Attributes:
+        row: The row that it inserts; None = it changes no data.
+        commit_s: When its first server logged it.
+        transfer_s: How long a replica takes to receive it; a connection that ends meanwhile leaves half of it.
+    """
+
+    server_uuid: str
+    server_id: int
+    number: int
+    row: int | None
+    commit_s: float
+    transfer_s: float = 0.0
+
+    @property
+    def mariadb_gtid(self) -> str:
+        return f"0-{self.server_id}-{self.number}"
+
+
+def is_report(row: int | None) -> bool:
+    """Return whether a row is in the schema `reports`, which the filter of a replica excludes."""
+    return row is not None and row % _REPORTS == 0
+
+
+class Gtids:
+    """A set of MySQL GTIDs."""
+
+    def __init__(self, transactions: Iterable[Transaction] = ()) -> None:
+        self._numbers: dict[str, set[int]] = {}
+        self._text: str | None = None
+        for transaction in transactions:
+            self.add(transaction)
+
+    def add(self, transaction: Transaction) -> None:
+        self._numbers.setdefault(transaction.server_uuid, set()).add(transaction.number)
+        self._text = None
+
+    def numbers_of(self, server_uuid: str) -> set[int]:
+        return self._numbers.get(server_uuid, set())
+
+    def __contains__(self, transaction: Transaction) -> bool:
+        return transaction.number in self._numbers.get(transaction.server_uuid, ())
+
+    def __str__(self) -> str:
+        if self._text is None:
+            self._text = ",".join(f"{uuid}:{_intervals(numbers)}" for uuid, numbers in sorted(self._numbers.items()))
+        return self._text
+
+
+def _intervals(numbers: set[int]) -> str:
+    firsts = sorted(number for number in numbers if number - 1 not in numbers)
+    lasts = sorted(number for number in numbers if number + 1 not in numbers)
+    return ":".join(
+        f"{first}-{last}" if first < last else str(first) for first, last in zip(firsts, lasts, strict=True)
+    )
+
+
+def newest_by_writer(transactions: Iterable[Transaction]) -> dict[int, Transaction]:
+    """Return MariaDB's `gtid_binlog_state` by server ID, in the order in which they were logged."""
+    newest: dict[int, Transaction] = {}
+    for transaction in transactions:
+        newest.pop(transaction.server_id, None)
+        newest[transaction.server_id] = transaction
+    return newest
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelInfo:
+    """The stored configuration of the only channel; `using_gtid` is MariaDB's."""
+
+    source: InstanceKey
+    heartbeat_s: float
+    retry_count: int
+    retry_s: float = 60
+    delay_s: float = 0
+    using_gtid: str = "slave_pos"
+
+
+class LogFile(NamedTuple):
+    """A binary log file; `start` is the index of its first transaction in the history."""
+
+    number: int
+    start: int
+
+    @property
+    def name(self) -> str:
+        return f"binlog.{self.number:06d}"
+
+
+class Relayed(NamedTuple):
+    """A transaction in a relay log, with the position after it in the binary log of the source."""
+
+    transaction: Transaction
+    end: BinlogPosition
+
+
+@dataclass(eq=False)
+class Data:
+    """What survives the end of a process.
+
+    Attributes:
+        history: Every transaction that was logged, in order; those before the first file are purged.
+        executed: MySQL's `gtid_executed`.
+        binlog_state: See `newest_by_writer`.
+        replicated: MariaDB's `gtid_slave_pos`.
+        retrieved: MySQL's `Retrieved_Gtid_Set`.
+        persisted: Variables that MySQL sets at its start, over the option file.
+        logged_s: When each transaction of the history was logged here.
+        channel_history: Each configuration of the channel, with the time from which it applied.
+    """
+
+    server_uuid: str
+    history: list[Transaction] = field(default_factory=list)
+    logged_s: list[float] = field(default_factory=list)
+    files: list[LogFile] = field(default_factory=list)
+    rows: set[int] = field(default_factory=set)
+    executed: Gtids = field(default_factory=Gtids)
+    binlog_state: dict[int, Transaction] = field(default_factory=dict)
+    replicated: Transaction | None = None
+    relay_log: deque[Relayed] = field(default_factory=deque)
+    retrieved: Gtids = field(default_factory=Gtids)
+    persisted: dict[str, str] = field(default_factory=dict)
+    channel_history: list[tuple[float, ChannelInfo | None]] = field(default_factory=lambda: [(0.0, None)])
+
+    @property
+    def channel(self) -> ChannelInfo | None:
+        return self.channel_history[-1][1]
+
+    @property
+    def purged(self) -> list[Transaction]:
+        return self.history[: self.files[0].start]
+
+    @property
+    def end(self) -> BinlogPosition:
+        return self._position(self.files[-1], len(self.history))
+
+    def position_after(self, index: int) -> BinlogPosition:
+        """Return the position after a transaction of the history that is not purged."""
+        return self._position(next(file for file in reversed(self.files) if file.start <= index), index + 1)
+
+    def sizes(self) -> list[BinlogPosition]:
+        """Return the end of each file."""
+        ends = [*(file.start for file in self.files[1:]), len(self.history)]
+        return [self._position(file, end) for file, end in zip(self.files, ends, strict=True)]
+
+    def since(self, position: BinlogPosition) -> list[Transaction]:
+        """Return the transactions after a position; those of the current file if it is in another one."""
+        file = self.files[-1]
+        skipped = (position.position - _HEAD_BYTES) // _TRANSACTION_BYTES if position.file == file.name else 0
+        return self.history[file.start + skipped :]
+
+    def _position(self, file: LogFile, count: int) -> BinlogPosition:
+        return BinlogPosition(file.name, _HEAD_BYTES + _TRANSACTION_BYTES * (count - file.start))
+
+    def current_position(self, server_id: int) -> Transaction | None:
+        """Return MariaDB's `gtid_current_pos`: the newest logged transaction if it is its own and newer."""
+        last, replicated = self.history[-1] if self.history else None, self.replicated
+        is_own = last is not None and last.server_id == server_id
+        return last if last and is_own and (replicated is None or last.number > replicated.number) else replicated
+
+    def append(self, transaction: Transaction, now_s: float) -> None:
+        """Log a transaction. Crash recovery commits whatever is logged, so its row counts from now on."""
+        self.history.append(transaction)
+        self.logged_s.append(now_s)
+        self.binlog_state.pop(transaction.server_id, None)
+        self.binlog_state[transaction.server_id] = transaction
+        if transaction.row is not None:
+            self.rows.add(transaction.row)
+
+    def rotate(self) -> None:
+        self.files.append(LogFile(self.files[-1].number + 1 if self.files else 1, len(self.history)))
+
+    def purge(self) -> None:
+        """Start a new file, and delete all others."""
+        self.rotate()
+        del self.files[:-1]
+
+    def discard_relay_log(self) -> None:
+        self.relay_log.clear()
+        self.retrieved = Gtids()
+
+    def recover(self) -> None:
+        """Do what a server does at its start."""
+        self.executed = Gtids(self.history)
+        self.binlog_state = newest_by_writer(self.history)
+        self.rotate()
+
+    def lose_transactions(self, since_s: float, server_id: int) -> None:
+        """Lose the transactions that were logged after a moment; older files were synced when they were closed."""
+        kept = max(self.files[-1].start, sum(logged_s <= since_s for logged_s in self.logged_s))
+        lost = self.history[kept:]
+        del self.history[kept:], self.logged_s[kept:]
+        self.rows -= {transaction.row for transaction in lost}
+        if any(transaction.server_id != server_id for transaction in lost):
+            foreign = (transaction for transaction in reversed(self.history) if transaction.server_id != server_id)
+            self.replicated = next(foreign, None)
+
+    def lose_channel_changes(self, since_s: float) -> None:
+        self.channel_history[1:] = [change for change in self.channel_history[1:] if change[0] <= since_s]
+
+    def snapshot(self) -> Data:
+        """Return an independent copy with the same identity, as a snapshot of the volume has."""
+        return replace(
+            self,
+            history=list(self.history),
+            logged_s=list(self.logged_s),
+            files=list(self.files),
+            rows=set(self.rows),
+            relay_log=deque(),
+            retrieved=Gtids(),
+            persisted=dict(self.persisted),
+            channel_history=list(self.channel_history),
+        )
+
+    def clone(self, server_uuid: str) -> Data:
+        """Return a physical copy for another server: all rows and GTIDs, but no binary log."""
+        copy = replace(self.snapshot(), server_uuid=server_uuid, files=[], persisted={})
+        copy.replicated = self.history[-1] if self.history else None
+        return copy

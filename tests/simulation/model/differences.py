@@ -1,0 +1,87 @@
+"""How flavors and versions differ. The model has no other branch on them, except for the form of GTIDs and of rows."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from services.shared.mysql.dialect import Dialect
+from services.shared.topology.server import Flavor
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """One version of a server.
+
+    Attributes:
+        binds_administrators: It has `super_read_only`; otherwise privileged accounts write despite `read_only`.
+        shows_waiting_commits: Its position includes the commits that wait for an acknowledgement.
+        kill_ends_wait: A killed session stops waiting for an acknowledgement.
+        shutdown_acknowledges: A normal shutdown reports success to the clients of waiting commits.
+        keeps_relay_log: The relay log survives a restart, and a start of both threads.
+        logs_filtered: It logs an empty transaction in place of one that a filter excludes.
+        syncs_channel: A change of its channel survives a power cut.
+        failed_set_counts: `read_only` counts as set by a statement even if that statement fails.
+        wait_point: The default of `rpl_semi_sync_source_wait_point`.
+        retry_count: The default number of attempts to connect to a source.
+        fatal_error: The error of an IO thread whose source cannot send what it lacks.
+    """
+
+    flavor: Flavor
+    version: str
+    binds_administrators: bool
+    shows_waiting_commits: bool
+    kill_ends_wait: bool
+    shutdown_acknowledges: bool
+    keeps_relay_log: bool
+    logs_filtered: bool
+    syncs_channel: bool
+    failed_set_counts: bool
+    wait_point: str
+    retry_count: int
+    fatal_error: int
+
+    @property
+    def mariadb(self) -> bool:
+        return self.flavor is Flavor.MARIADB
+
+    @property
+    def dialect(self) -> Dialect:
+        return Dialect.for_server(self.flavor, self.version)
+
+
+MYSQL_8_4: Final = Release(
+    Flavor.MYSQL,
+    "8.4.2",
+    binds_administrators=True,
+    shows_waiting_commits=False,
+    kill_ends_wait=False,
+    shutdown_acknowledges=True,
+    keeps_relay_log=True,
+    logs_filtered=True,
+    syncs_channel=True,
+    failed_set_counts=False,
+    wait_point="AFTER_SYNC",
+    retry_count=10,
+    fatal_error=13114,
+)
+MYSQL_8_0: Final = replace(MYSQL_8_4, version="8.0.33", retry_count=86_400)
+MARIADB_10_11: Final = Release(
+    Flavor.MARIADB,
+    "10.11.18-MariaDB",
+    binds_administrators=False,
+    shows_waiting_commits=True,
+    kill_ends_wait=True,
+    shutdown_acknowledges=False,
+    keeps_relay_log=False,
+    logs_filtered=False,
+    syncs_channel=False,
+    failed_set_counts=True,
+    wait_point="AFTER_COMMIT",
+    retry_count=100_000,
+    fatal_error=1236,
+)
+MARIADB_11_8: Final = replace(MARIADB_10_11, version="11.8.9-MariaDB")
+
+RELEASES: Final = {Flavor.MYSQL: (MYSQL_8_0, MYSQL_8_4), Flavor.MARIADB: (MARIADB_10_11, MARIADB_11_8)}
+"""Two consecutive series of each flavor, the older one first."""

@@ -1,0 +1,331 @@
+"""One server: its process, its variables, its locks, and its commits with semi-synchronous replication."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import uuid
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from services.shared.mysql.errors import (
+    StatementFailed,
+)
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import WaitCause
+from tests.simulation.model.channel import Channel, Dump
+from tests.simulation.model.data import Data, Transaction
+from tests.simulation.model.differences import Release
+from tests.simulation.model.session import Account, Lock, Session
+from tests.simulation.model.world import World
+
+PORT: Final = 3306
+_READ_ONLY, _INTERRUPTED = 1290, 1317
+_DIRTY_S: Final = 30.0
+"""How long Linux keeps a written page in memory."""
+_UNFLUSHED_S: Final = 1.0
+"""InnoDB flushes its log once a second."""
+
+
+@dataclass(slots=True)
+class Variables:
+    """The global variables that can change at run time, or their values in an option file."""
+
+    read_only: bool = False
+    super_read_only: bool = False
+    tx_read_only: bool = False
+    offline_mode: bool = False
+    source_enabled: bool = False
+    replica_enabled: bool = False
+    wait_count: int = 1
+    timeout_s: float = 10
+    wait_point: str = ""
+    waits_without_replicas: bool = True
+    net_timeout_s: float = 60
+
+    def assign(self, name: str, value: str) -> None:
+        """Set a variable by its name on any server."""
+        is_on = value in ("ON", "1")
+        match name.removeprefix("rpl_semi_sync_").replace("master", "source").replace("slave", "replica"):
+            case "read_only":
+                self.read_only, self.super_read_only = is_on, self.super_read_only and is_on
+            case "super_read_only":
+                self.read_only, self.super_read_only = self.read_only or is_on, is_on
+            case "source_enabled":
+                self.source_enabled = is_on
+            case "replica_enabled":
+                self.replica_enabled = is_on
+            case "source_wait_for_replica_count":
+                self.wait_count = int(value)
+            case "source_timeout":
+                self.timeout_s = int(value) / 1000
+            case "source_wait_point":
+                self.wait_point = value
+            case "source_wait_no_replica":
+                self.waits_without_replicas = is_on
+            case "replica_net_timeout":
+                self.net_timeout_s = float(value)
+            case _:
+                raise NotImplementedError(f"the model has no variable {name}")
+
+
+class Origin(enum.Enum):
+    """What has last set `read_only`. A server reports only whether it was a statement."""
+
+    START = enum.auto()
+    PRIMACY = enum.auto()
+    PERSON = enum.auto()
+
+
+@dataclass(eq=False, repr=False)
+class Server:
+    """A host with one server, which does not run until it is started.
+
+    Attributes:
+        option_file: The variables at a start.
+        flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
+        has_filter: Its option file has `replicate_ignore_db = reports`.
+        stalled: Why its disk completes no write; None = it does.
+        gate_until_s: Until then its agent refuses all new connections except those of primacy.
+        process_id: Counts its starts.
+        boot_id: Counts the starts of its host.
+        has_written: This process has logged a transaction of a client.
+        semi_sync_on: Commits wait for replicas; False after a timeout, until a replica has caught up.
+        commit_count: Commits that have begun and not ended; `read_only` waits for them.
+        blocker_count: Pending statements behind which new writes queue.
+        acknowledged: How many transactions of the history each replica has acknowledged, by its server ID.
+    """
+
+    world: World
+    host: str
+    server_id: int
+    release: Release
+    option_file: Variables
+    flushes: bool = True
+    has_filter: bool = False
+    running: bool = False
+    hung: bool = False
+    stalled: WaitCause | None = None
+    gate_until_s: float = 0.0
+    process_id: int = 0
+    boot_id: int = 0
+    start_s: float = 0.0
+    origin: Origin = Origin.START
+    has_written: bool = False
+    semi_sync_on: bool = False
+    unacknowledged_count: int = 0
+    commit_count: int = 0
+    blocker_count: int = 0
+    variables: Variables = field(default_factory=Variables)
+    sessions: list[Session] = field(default_factory=list)
+    dumps: list[Dump] = field(default_factory=list)
+    acknowledged: dict[int, int] = field(default_factory=dict)
+    _tasks: dict[asyncio.Task[Any], None] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.key = InstanceKey(self.host, PORT)
+        self.data = self.blank_data()
+        self.channel = Channel(self)
+        self.world.servers.append(self)
+
+    def __repr__(self) -> str:
+        return self.host
+
+    def blank_data(self) -> Data:
+        return Data(str(uuid.UUID(int=self.world.chance.getrandbits(128), version=4)))
+
+    @property
+    def runs(self) -> bool:
+        return self.running and not self.hung
+
+    # The process.
+
+    def start(self) -> None:
+        """Start a process, which starts the threads of a stored channel; no effect if one is running."""
+        if self.running:
+            return
+        self.variables = replace(self.option_file, wait_point=self.option_file.wait_point or self.release.wait_point)
+        for name, value in self.data.persisted.items():
+            self.variables.assign(name, value)
+        self.variables.super_read_only &= self.release.binds_administrators
+        self.running, self.process_id, self.start_s = True, self.process_id + 1, self.world.now_s
+        self.origin, self.has_written, self.semi_sync_on = Origin.START, False, self.variables.source_enabled
+        self.commit_count = self.blocker_count = self.unacknowledged_count = 0
+        self.acknowledged, self.channel = {}, Channel(self)
+        self.data.recover()
+        if self.data.channel is not None:
+            self.channel.start(receiver=True, applier=True)
+        self.world.changed()
+
+    def kill(self) -> None:
+        """End the process at once."""
+        self.running = self.hung = False
+        for task in self._tasks:
+            task.cancel()
+        for session in list(self.sessions):
+            session.kill()
+        self.sessions, self.dumps = [], []
+        self.world.changed()
+
+    async def shut_down(self) -> None:
+        """End the process normally."""
+        if self.release.shutdown_acknowledges:
+            self.variables.source_enabled = False
+            self.world.changed()
+        await asyncio.sleep(0.01)
+        self.kill()
+
+    def lose_power(self) -> None:
+        """End the process, and lose what it has not synced. Cut the host off first: it resets no connection."""
+        self.kill()
+        self.boot_id, self.gate_until_s = self.boot_id + 1, 0.0
+        self.data.discard_relay_log()
+        if not self.flushes and self.data.files:
+            self.data.lose_transactions(self.world.now_s - _UNFLUSHED_S, self.server_id)
+        if not self.release.syncs_channel:
+            self.data.lose_channel_changes(self.world.now_s - _DIRTY_S)
+
+    def move_to(self, host: str) -> None:
+        """Give a stopped server another address, in the same site; the old one no longer responds."""
+        self.world.sites[host] = self.world.sites.pop(self.host)
+        self.host, self.key = host, InstanceKey(host, PORT)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a thread of the process."""
+        task = self.world.spawn(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
+
+    # Sessions and locks.
+
+    def kill_applications(self) -> int:
+        """Kill the sessions of applications, and return their number."""
+        sessions = [session for session in self.sessions if session.is_application and session.is_open]
+        for session in sessions:
+            session.kill()
+        return len(sessions)
+
+    def holders(self, lock: Lock | None = None) -> list[Session]:
+        """Return the sessions that hold a lock, or any lock."""
+        return [session for session in self.sessions if session.lock is not None and lock in (None, session.lock)]
+
+    def admits(self, account: Account) -> bool:
+        """Return whether the variables let a new session of an account write."""
+        variables = self.variables
+        if account is Account.APPLICATION:
+            return not (variables.read_only or variables.tx_read_only or variables.offline_mode)
+        return not (variables.super_read_only or variables.tx_read_only)
+
+    async def set_read_only(self, session: Session, *, read_only: bool, administrators: bool = True) -> None:
+        """Change `read_only`. Switching it on waits for running commits, or raises `StatementFailed` if killed."""
+        origin = Origin.PRIMACY if session.account is Account.PRIMACY else Origin.PERSON
+        if self.release.failed_set_counts and self.origin is Origin.START:
+            self.origin = Origin.PRIMACY
+        if read_only and not self.variables.read_only and self.commit_count:
+            self.blocker_count += 1
+            try:
+                await self.world.until(lambda: not self.commit_count or not session.is_open)
+            finally:
+                self.blocker_count -= 1
+            if self.commit_count:
+                raise StatementFailed(str(self.key), _INTERRUPTED, "Query execution was interrupted")
+        self.variables.read_only, self.origin = read_only, origin
+        self.variables.super_read_only = read_only and administrators and self.release.binds_administrators
+
+    # Commits.
+
+    async def write(self, session: Session, row: int | None, transfer_s: float = 0.0) -> Transaction:
+        """Insert a row, or log a statement that changes nothing; raise `MysqlError` unless the client sees success."""
+        world = self.world
+        try:
+            while session.is_open and (self.blocker_count or self._is_locked_for(session)):
+                is_shown = self.blocker_count or self.holders(Lock.GLOBAL_READ)
+                session.waiting = WaitCause.LOCK if is_shown else WaitCause.UNKNOWN, world.now_s
+                await world.until(
+                    lambda: not session.is_open or not (self.blocker_count or self._is_locked_for(session))
+                )
+            variables = self.variables
+            is_bound = variables.super_read_only or (variables.read_only and session.account is Account.APPLICATION)
+            if row is not None and (is_bound or session.read_only):
+                raise StatementFailed(str(self.key), _READ_ONLY, "The server is running with --read-only")
+            if session.is_open:
+                transaction = await self.commit(lambda: self._own_transaction(row, transfer_s), session)
+            if not session.is_open:
+                raise session.lost()
+            return transaction
+        finally:
+            if session.waiting is not None and not session.is_open and session in self.sessions:
+                self.sessions.remove(session)
+            session.waiting = None
+
+    def _is_locked_for(self, session: Session) -> bool:
+        return any(holder is not session for holder in self.holders())
+
+    def _own_transaction(self, row: int | None, transfer_s: float) -> Transaction:
+        data = self.data
+        self.has_written |= row is not None
+        if self.release.mariadb:
+            known = (*data.binlog_state.values(), *filter(None, [data.replicated]))
+        else:
+            known = tuple(earlier for earlier in data.history if earlier.server_uuid == data.server_uuid)
+        number = 1 + max((earlier.number for earlier in known), default=0)
+        return Transaction(data.server_uuid, self.server_id, number, row, self.world.now_s, transfer_s)
+
+    async def commit(self, next_transaction: Callable[[], Transaction], session: Session | None = None) -> Transaction:
+        """Log a transaction of a client or of the applier, and wait for replicas if the settings require it."""
+        world = self.world
+        self.commit_count += 1
+        try:
+            while self.stalled or self.hung:
+                if session is not None and self.stalled:
+                    session.waiting = self.stalled, world.now_s
+                await world.until(lambda: not (self.stalled or self.hung))
+            transaction = next_transaction()
+            self.data.append(transaction, world.now_s)
+            if self.release.shows_waiting_commits or self.variables.wait_point == "AFTER_COMMIT":
+                self.data.executed.add(transaction)
+            world.changed()
+            if self.variables.source_enabled:
+                await self._await_replicas(len(self.data.history), session)
+            self.data.executed.add(transaction)
+            return transaction
+        finally:
+            self.commit_count -= 1
+            world.changed()
+
+    async def _await_replicas(self, count: int, session: Session | None) -> None:
+        variables, world = self.variables, self.world
+        if not variables.waits_without_replicas and self.client_count < variables.wait_count:
+            self.semi_sync_on = False
+        if session is not None:
+            session.waiting = WaitCause.SEMI_SYNC, world.now_s
+
+        def has_ended() -> bool:
+            is_killed = session is not None and not session.is_open and self.release.kill_ends_wait
+            return self._is_acknowledged(count) or not (variables.source_enabled and self.semi_sync_on) or is_killed
+
+        if not await world.until(has_ended, variables.timeout_s):
+            self.semi_sync_on = False
+        self.unacknowledged_count += not self._is_acknowledged(count)
+        await world.until(lambda: self.runs)
+
+    def _is_acknowledged(self, count: int) -> bool:
+        return sum(received >= count for received in self.acknowledged.values()) >= self.variables.wait_count
+
+    def take_acknowledgement(self, server_id: int, count: int) -> None:
+        """Record that a replica has received the history up to a length."""
+        self.acknowledged[server_id] = count
+        if self.variables.source_enabled and self._is_acknowledged(len(self.data.history)):
+            self.semi_sync_on = True
+        self.world.changed()
+
+    @property
+    def replicas(self) -> list[Dump]:
+        """The replicas that it lists: it cannot notice the end of one that is cut off."""
+        return [dump for dump in self.dumps if dump.session.is_open or not self.world.is_open(self.host, dump.host)]
+
+    @property
+    def client_count(self) -> int:
+        return sum(dump.acknowledges for dump in self.replicas)

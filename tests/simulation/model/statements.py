@@ -1,0 +1,108 @@
+"""What each operation of recovery does to a server. It does not use `Operation.apply`, which is only a prediction."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from services.recovery.core import operations as op
+from services.shared.mysql.errors import StatementFailed
+from tests.simulation.model.data import ChannelInfo
+from tests.simulation.model.server import Server
+from tests.simulation.model.session import Account, Lock, Session
+
+_MUST_STOP, _NOT_CONFIGURED = 3081, 1200
+
+
+async def apply(session: Session, operation: op.Operation) -> None:
+    """Execute an operation in a session, or raise `MysqlError`."""
+    server, variables = session.server, session.server.variables
+    match operation:
+        case op.RefuseAllWrites():
+            variables.tx_read_only = True
+            server.kill_applications()
+            await server.set_read_only(session, read_only=True)
+        case op.SetReadOnly(read_only=read_only, administrators=administrators):
+            await server.set_read_only(session, read_only=read_only, administrators=administrators is not False)
+        case op.PersistReadOnly():
+            await server.set_read_only(session, read_only=True)
+            server.data.persisted["super_read_only"] = "ON"
+        case op.SetOfflineMode(offline=offline):
+            variables.offline_mode = offline
+            for client in list(server.sessions) if offline else ():
+                if client.account is Account.APPLICATION:
+                    client.kill()
+        case op.AllowWriteTransactions() | op.RefuseWriteTransactions():
+            variables.tx_read_only = isinstance(operation, op.RefuseWriteTransactions)
+        case op.KillSessions():
+            server.kill_applications()
+        case op.SetReadLock(held=held):
+            session.lock = Lock.GLOBAL_READ if held else None
+            await server.world.until(lambda: not (held and server.commit_count and session.is_open))
+        case op.SetSemiSync():
+            was_enabled = variables.source_enabled
+            for name, value in operation.variables(server.release.dialect).items():
+                variables.assign(name, value)
+            if variables.source_enabled != was_enabled:
+                server.semi_sync_on = variables.source_enabled
+        case op.PersistOptions(options=options):
+            server.data.persisted |= options
+        case op.ReleaseCommits():
+            await server.write(session, None)
+        case op.InstallPlugin() | op.InstallSemiSync() | op.EndRescue():
+            pass  # Every plugin is loaded, and a rescue leaves no channel.
+        case _:
+            await _change_channel(server, operation)
+    server.world.changed()
+
+
+async def _change_channel(server: Server, operation: op.Operation) -> None:
+    channel, info = server.channel, server.data.channel
+    match operation:
+        case op.StopReplica(threads=threads):
+            await channel.stop(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
+        case op.ChangeSource(config=config):
+            _require_stopped(server)
+            default_heartbeat_s = server.variables.net_timeout_s / 2
+            info = info or ChannelInfo(config.source, default_heartbeat_s, server.release.retry_count)
+            retry = config.connect_retry or (config.settings.connect_retry if config.settings else None)
+            channel.forget_source()
+            channel.configure(
+                ChannelInfo(
+                    config.source,
+                    config.heartbeat_period.total_seconds() if config.heartbeat_period else default_heartbeat_s,
+                    (config.settings.retry_count if config.settings else None) or info.retry_count,
+                    retry.total_seconds() if retry else info.retry_s,
+                    info.delay_s if config.sql_delay is None else config.sql_delay.total_seconds(),
+                    info.using_gtid if config.keep_position else config.using_gtid,
+                )
+            )
+        case op.ResetReplica():
+            _require_stopped(server)
+            channel.forget_source()
+            channel.configure(None)
+        case _ if info is None:
+            raise StatementFailed(str(server.key), _NOT_CONFIGURED, "The server is not configured as replica")
+        case op.StartReplica(threads=threads):
+            channel.start(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
+        case op.SetDelay(delay=delay):
+            _change_options(server, replace(info, delay_s=delay.total_seconds()))
+        case op.SetChannelTimers(heartbeat_period=heartbeat, connect_retry=retry, net_timeout=net_timeout):
+            timers = replace(info, heartbeat_s=heartbeat.total_seconds(), retry_s=retry.total_seconds())
+            _change_options(server, timers if server.release.mariadb else replace(timers, retry_count=8_640_000))
+            server.variables.net_timeout_s = net_timeout.total_seconds()
+        case _:
+            raise NotImplementedError(f"the model has no {operation}")
+
+
+def _change_options(server: Server, info: ChannelInfo) -> None:
+    """Change options of a channel. The relay log stays only while a thread runs, which MariaDB does not allow."""
+    if not server.release.keeps_relay_log:
+        _require_stopped(server)
+    if server.channel.is_stopped:
+        server.channel.discard_relay_log()
+    server.channel.configure(info)
+
+
+def _require_stopped(server: Server) -> None:
+    if not server.channel.is_stopped:
+        raise StatementFailed(str(server.key), _MUST_STOP, "This operation cannot be performed with running threads")

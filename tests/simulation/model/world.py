@@ -1,0 +1,178 @@
+"""What all parts of a simulation share: virtual time, the network between hosts, and the timeline."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import gc
+import random
+import selectors
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+if TYPE_CHECKING:
+    from services.shared.topology.key import InstanceKey
+    from tests.simulation.model.server import Server
+
+T = TypeVar("T")
+
+START_S: Final = 100_000.0
+"""The clock at the start of a round. Servers have been running for longer than any limit of the product."""
+_EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
+_LAN_S: Final = 0.0002
+
+
+class _Time(selectors.DefaultSelector):
+    """Instead of waiting for files, it moves the clock to the next timer."""
+
+    now_s = START_S
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        assert timeout is not None, "every task waits, and no timer is set"
+        if timeout:
+            self.now_s += timeout + 1e-9  # Rounding must not leave the clock just before the timer.
+        return []
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """An event loop without I/O, whose clock jumps to the next timer when no task can run."""
+
+    def __init__(self) -> None:
+        self._time = _Time()
+        super().__init__(self._time)
+
+    def time(self) -> float:
+        return self._time.now_s
+
+    def run_in_executor(self, *_: Any) -> Any:  # type: ignore[override]
+        raise AssertionError("a thread would run in real time")
+
+
+def run_virtually(work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a coroutine that runs in virtual time."""
+    # The collector closes abandoned generators, at moments that depend on what the process has allocated before.
+    gc.disable()
+    try:
+        with asyncio.Runner(loop_factory=VirtualLoop, debug=False) as runner:
+            return runner.run(work)
+    finally:
+        gc.enable()
+
+
+class World:
+    """Hosts and their links. Create it in a `VirtualLoop`.
+
+    Attributes:
+        sites: The site of each host; a host that is not listed does not exist.
+        timeline: What has happened, as seconds since the start and a sentence.
+        crashes: Exceptions that have ended a task.
+    """
+
+    def __init__(self, seed: int, wan_delay_s: float = 0.0) -> None:
+        """Create a world without hosts; `wan_delay_s` is the time of a packet between two sites."""
+        self.chance = random.Random(f"world {seed}")
+        self.sites: dict[str, str] = {}
+        self.servers: list[Server] = []
+        self.timeline: list[tuple[float, str]] = []
+        self.crashes: list[BaseException] = []
+        self._loop = asyncio.get_running_loop()
+        self._wan_delay_s = wan_delay_s
+        self._cuts: Counter[str | tuple[str, str]] = Counter()
+        self._waiting: dict[asyncio.Future[bool], Callable[[], object]] = {}
+        self._tasks: dict[asyncio.Task[Any], None] = {}
+
+    @property
+    def now_s(self) -> float:
+        return self._loop.time()
+
+    def time_of(self, moment_s: float) -> datetime:
+        """Return the wall time of a moment."""
+        return _EPOCH + timedelta(seconds=moment_s)
+
+    def moment_of(self, time: datetime) -> float:
+        return (time - _EPOCH).total_seconds()
+
+    def note(self, text: str) -> None:
+        self.timeline.append((self.now_s - START_S, text))
+
+    def server_at(self, endpoint: InstanceKey) -> Server | None:
+        return next((server for server in self.servers if server.key == endpoint), None)
+
+    # Tasks and conditions.
+
+    def spawn(self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
+        """Start a task that no other one awaits; an exception in it counts as a crash."""
+        task = self._loop.create_task(work, context=context)
+        self._tasks[task] = None
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        del self._tasks[task]
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.crashes.append(error)
+
+    async def end(self) -> None:
+        """Cancel all tasks, in the order of their creation."""
+        while self._tasks:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.sleep(0.001)
+
+    async def until(self, condition: Callable[[], object], timeout_s: float | None = None) -> bool:
+        """Wait until a condition holds after a call of `changed`; return False at the timeout."""
+        if condition():
+            return True
+        future: asyncio.Future[bool] = self._loop.create_future()
+        self._waiting[future] = condition
+        timer = None if timeout_s is None else self._loop.call_later(timeout_s, _resolve, future, False)
+        try:
+            return await future
+        finally:
+            del self._waiting[future]
+            if timer is not None:
+                timer.cancel()
+
+    def changed(self) -> None:
+        """Wake the tasks whose conditions hold now. They run later, when a condition may no longer hold."""
+        for future, condition in self._waiting.items():
+            if condition():
+                _resolve(future, True)
+
+    # The network.
+
+    def is_open(self, host: str, peer: str) -> bool:
+        """Return whether packets pass between two hosts."""
+        if peer not in self.sites or host not in self.sites:
+            return False
+        cuts = self._cuts
+        if not cuts or host == peer:
+            return True
+        if host in cuts or peer in cuts or (host, peer) in cuts or (peer, host) in cuts:
+            return False
+        site, other = self.sites[host], self.sites[peer]
+        return site == other or not (site in cuts or other in cuts)
+
+    def delay_s(self, host: str, peer: str) -> float:
+        """Return the time of one packet, which varies by a fifth."""
+        is_local = self.sites.get(host) == self.sites.get(peer)
+        return (_LAN_S + (0 if is_local else self._wan_delay_s)) * (0.9 + 0.2 * self.chance.random())
+
+    @contextmanager
+    def cut(self, what: str | tuple[str, str]) -> Iterator[None]:
+        """Drop all packets of a host, those between a site and the others, or those between two hosts."""
+        self._cuts[what] += 1
+        self.changed()
+        try:
+            yield
+        finally:
+            self._cuts -= Counter([what])
+            self.changed()
+
+
+def _resolve(future: asyncio.Future[bool], result: bool) -> None:
+    if not future.done():
+        future.set_result(result)

@@ -1,0 +1,140 @@
+"""Discovery's `Prober` for the model. It asks for the same results as `probe/session.py`, and parses them alike."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+
+from services.discovery.core import rewinds
+from services.discovery.core.commit_progress import CommitProgress
+from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
+from services.discovery.core.observe import observe, server_uuid
+from services.discovery.core.read_only_writes import ReadOnlyWrites
+from services.discovery.core.schedule import LONG_S, Slot
+from services.discovery.core.statements import further_statements, statements_for
+from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
+from services.shared.mysql.replication_status import ContactTimes
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind, SuspicionCause
+from services.shared.topology.value import altered
+from tests.simulation.model import rows
+from tests.simulation.model.server import Server
+from tests.simulation.model.session import Account, Session, connect
+from tests.simulation.model.world import World
+
+_FAILURES = {
+    ServerUnreachable: FailureKind.UNREACHABLE,
+    ServerTimeout: FailureKind.TIMEOUT,
+    ConnectionLost: FailureKind.LOST,
+}
+
+
+class ModelProber:
+    """Probes from one host; `on_signal` is called when a server closes an idle connection."""
+
+    def __init__(self, world: World, host: str, on_signal: Callable[[InstanceKey, SuspicionCause], None]) -> None:
+        self._world = world
+        self._host = host
+        self._on_signal = on_signal
+        self._sessions: dict[InstanceKey, Session] = {}
+        self._readers: dict[InstanceKey, _Reader] = {}
+
+    async def probe(
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+    ) -> ProbeResult:
+        world, started_s = self._world, self._world.now_s
+        timer = asyncio.get_running_loop().call_later(LONG_S, on_long)
+        outcome: Instance | ProbeFailure
+        try:
+            outcome = await self._read(key, depth, started_s + deadline.total_seconds())
+        except MysqlError as error:
+            outcome = ProbeFailure(_FAILURES[type(error)], error.number, error.problem)
+        finally:
+            timer.cancel()
+        return ProbeResult(
+            key, depth, outcome, int(started_s * 1e9), int(world.now_s * 1e9), world.time_of(world.now_s)
+        )
+
+    async def _read(self, key: InstanceKey, depth: ProbeDepth, deadline_s: float) -> Instance:
+        world, reader = self._world, self._readers.setdefault(key, _Reader(key))
+        session = self._sessions.pop(key, None)
+        is_fresh = session is None or not session.is_open
+        if session is None or is_fresh:
+            session = await connect(world, self._host, key, Account.PRIMACY, deadline_s - world.now_s)
+        server, session.on_end = session.server, None
+        # The status of the binary log waits for a commit that waits for the disk; only a primary is read without it.
+        if not await world.until(lambda: not (server.stalled and server.variables.read_only), deadline_s - world.now_s):
+            session.close()
+            raise ServerTimeout(str(key), 0, "no answer in time")
+        try:
+            instance = await session.read(lambda: reader.read(server, depth, is_fresh), deadline_s - world.now_s)
+        except ConnectionLost:
+            if is_fresh:
+                raise
+            return await self._read(key, depth, deadline_s)
+        self._sessions[key], session.on_end = session, lambda: self._signal(key, server)
+        return instance
+
+    def _signal(self, key: InstanceKey, server: Server) -> None:
+        if self._world.is_open(self._host, server.host):
+            delay_s = self._world.delay_s(server.host, self._host)
+            asyncio.get_running_loop().call_later(delay_s, self._on_signal, key, SuspicionCause.CONNECTION_CLOSED)
+
+    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+        """Do nothing: no probe waits for a slot."""
+
+    def pools(self) -> Sequence[PoolState]:
+        return ()
+
+    def forget(self, key: InstanceKey) -> None:
+        self._readers.pop(key, None)
+        if (session := self._sessions.pop(key, None)) is not None:
+            session.close()
+
+    async def close(self) -> None:
+        for key in list(self._sessions):
+            self.forget(key)
+
+
+class _Reader:
+    """What discovery keeps between two probes of one endpoint."""
+
+    def __init__(self, key: InstanceKey) -> None:
+        self._last = Instance(key)
+        self._contacts = ContactTimes()
+        self._writes = ReadOnlyWrites()
+        self._commits = CommitProgress()
+
+    def read(self, server: Server, depth: ProbeDepth, is_fresh: bool) -> Instance:
+        release, now = server.release, server.world.time_of(server.world.now_s)
+        dialect, contacts = release.dialect, self._contacts if release.mariadb else None
+        asked = list(statements_for(dialect, depth, self._last, fresh=is_fresh))
+        results = rows.probe_rows(server, asked)
+        if results.static is not None and self._last.server_uuid != server_uuid(self._last.key, results.static):
+            self._last = Instance(self._last.key)
+        last = self._last
+        seen = observe(last, release.flavor, results, now, contacts)
+        further = further_statements(
+            dialect, seen, unnamed_replicas=False, heartbeats_read="heartbeats" in asked, status_read="status" in asked
+        )
+        if further:
+            seen = observe(last, release.flavor, rows.probe_rows(server, [*asked, *further]), now, contacts)
+        if is_fresh:
+            self._writes = ReadOnlyWrites()
+            seen = self._with_state_at_start(server, seen) if rewinds.has_restarted(last, seen) else seen
+        has_advanced = self._writes.select_events(seen)
+        events = rows.log_events(server, last.binlog_position) if has_advanced and last.binlog_position else ()
+        seen = self._writes.observe(seen, events, now)
+        cause = rows.wait_cause(server) if self._commits.stands_still else None
+        self._last = self._commits.observe(last, seen, cause, rows.disk_activity(server), now)
+        return self._last
+
+    def _with_state_at_start(self, server: Server, restarted: Instance) -> Instance:
+        sizes = rows.log_sizes(server) if rewinds.needs_log_sizes(self._last, restarted) else ()
+        restarted = altered(restarted, truncated_log_end=rewinds.truncated_log_end(self._last, sizes))
+        file = re.search(r"binlog\.\d+", rewinds.select_log_head(restarted))
+        head = rows.log_head(server, file[0]) if file else ()
+        return altered(restarted, restart_gtid_set=rewinds.gtids_at_start(restarted, head))
