@@ -26,7 +26,7 @@
     - core::0132::response-unknown-fields
     - core::0160::filter-field-type
 
-    # `Set` creates or replaces; `Update` would promise a field mask. Other verbs are those of MySQL and of the commands,
+    # `Set` creates or updates, without `allow_missing`. Other verbs are those of MySQL and of the commands,
     # and the service supplies the noun.
     - core::0133::synonyms
     - core::0134::synonyms

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from services.consensus.app import ConsensusApp
-from services.consensus.core.errors import ChangeBlocked, TransferRefused, VersionNotSupported
+from services.consensus.core.errors import ChangeBlocked, MembersChanged, TransferRefused, VersionNotSupported
 from services.consensus.core.raft.events import AddLearner, MemberChange, PromoteMember, RemoveMember, UpdateMember
 from services.consensus.core.raft.membership import changed
 from services.consensus.core.raft.model import NO_MEMBER, Configuration, MemberKind, RaftMember
@@ -83,15 +83,29 @@ class GroupChanges:
         return await self._change(lambda: RemoveMember(member_id), force=force, validate_only=validate_only)
 
     async def update(
-        self, member_id: int, revise: Callable[[RaftMember], RaftMember], *, validate_only: bool
+        self,
+        member_id: int,
+        revise: Callable[[RaftMember], RaftMember],
+        *,
+        validate_only: bool,
+        expected_index: int | None = None,
     ) -> GroupChange:
-        """Change the attributes of a member; `revise` maps its current value to the new one."""
+        """Change the attributes of a member; `revise` maps its current value to the new one.
+
+        Raises:
+            MembersChanged: The newest configuration has another log index than `expected_index`, unless that is None.
+        """
+
+        def make() -> UpdateMember:
+            index = self._app.loop.status().configuration_index
+            if expected_index not in (None, index):
+                raise MembersChanged(index)
+            return UpdateMember(revise(self.member(member_id)))
+
         known = self.member(member_id)
         if revise(known) == known:
             return await self._present()
-        return await self._change(
-            lambda: UpdateMember(revise(self.member(member_id))), force=False, validate_only=validate_only
-        )
+        return await self._change(make, force=False, validate_only=validate_only)
 
     def member(self, member_id: int) -> RaftMember:
         """Return a member; raise `ChangeBlocked` if none has this id."""

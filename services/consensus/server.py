@@ -63,6 +63,8 @@ ERRORS: Final[ErrorTable] = {
     errors.IndexNotApplied: ErrorRule(grpc.StatusCode.UNAVAILABLE, "INDEX_NOT_APPLIED", _RETRY),
     errors.Contradiction: ErrorRule(grpc.StatusCode.INVALID_ARGUMENT, "CONTRADICTION", _BAD_REQUEST),
     errors.ItemUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "ITEM_UNKNOWN"),
+    errors.ItemChanged: ErrorRule(grpc.StatusCode.ABORTED, "ITEM_CHANGED"),
+    errors.MembersChanged: ErrorRule(grpc.StatusCode.ABORTED, "MEMBERS_CHANGED"),
     errors.RegistryFull: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "REGISTRY_FULL"),
     errors.MaintenanceHeld: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "MAINTENANCE_HELD"),
     errors.AliasTaken: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ALIAS_TAKEN"),

@@ -357,6 +357,7 @@ class Suite:
         request = registry_pb2.SetPolicyRequest(
             request_id=str(uuid.uuid4()), owner="test", reason="setup", policy=policy_item(FLEET, **values)
         )
+        request.update_mask.paths.append("*")
         await (await self.leader(within=60)).registry.SetPolicy(request, timeout=10)
 
     async def discover(self, instance: LabInstance) -> None:

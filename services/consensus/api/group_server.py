@@ -85,8 +85,12 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
     async def UpdateMember(self, request: pb.UpdateMemberRequest, context: Any) -> pb.UpdateMemberResponse:
         parse_member = partial(convert.changes_from_request, paths=request.update_mask.paths)
         changes = fields_from_request(request, "member", member=parse_member)["member"]
+        is_conditional = request.HasField("expected_configuration_index")
         done = await self._changes.update(
-            changes["member_id"], lambda known: replace(known, **changes), validate_only=request.validate_only
+            changes["member_id"],
+            lambda known: replace(known, **changes),
+            validate_only=request.validate_only,
+            expected_index=request.expected_configuration_index if is_conditional else None,
         )
         return pb.UpdateMemberResponse(**_changed_to_proto(done))
 

@@ -1,7 +1,7 @@
 """Requests about items of the registry, validated and converted to commands. Pure.
 
 The fields of a request have the names of the fields of its item, so one function reads the requests of all kinds. Rules
-that depend on time or on other items are in `core/state/registry.py`.
+that depend on time or on stored items, and the merge of an update, are in `core/state/registry.py`.
 
 A new kind of item needs:
 
@@ -24,12 +24,13 @@ from typing import Any, Final
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.timestamp_pb2 import Timestamp
+from msgspec import UNSET, UnsetType
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import state_pb2
 
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
 from services.consensus.core.errors import ItemUnknown
-from services.consensus.core.state.commands import Origin, PutItem, RemoveItem
+from services.consensus.core.state.commands import ItemMask, Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import (
     FLEET,
     MAX_DOWNTIME_MS,
@@ -39,7 +40,7 @@ from services.consensus.core.state.registry import (
     cluster_key,
     instance_key,
 )
-from services.shared.registry.policy import invalid_fields, values_of
+from services.shared.registry.policy import invalid_fields
 from services.shared.registry.settings import objection_to
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.topology.instance import is_endpoint
@@ -63,12 +64,12 @@ class Kind:
     Attributes:
         name: Its field in `RegistryItem`.
         key: Fields that identify an item among those of its kind; every request about an item sets them.
-        required: Further fields that a write must set.
+        required: Further fields that every item has.
         reason_required: A write needs a reason.
         duration_ms: Duration if a request names none; None = without end.
         longest_ms: Maximum duration.
         longest_text: Maximum number of characters of a text.
-        check: Raises `InvalidField` for an invalid combination of valid fields.
+        check: Raises `InvalidField` for an invalid value among the fields that a write sets.
     """
 
     name: str
@@ -80,10 +81,21 @@ class Kind:
     longest_text: int = MAX_TEXT
     check: Callable[[Any], None] = _accept
 
+    @property
+    def numbers(self) -> dict[str, int]:
+        """The numbers of the fields that an update can change, by name."""
+        return {
+            field.name: field.number
+            for field in MESSAGES[self.name].DESCRIPTOR.fields
+            if field.name not in Item.FROM_LOG and _oneof_or_name(field) not in self.key
+        }
+
+
+def _oneof_or_name(field: Any) -> str:
+    return str((field.containing_oneof or field).name)
+
 
 def _check_policy(policy: pb.Policy) -> None:
-    if not values_of(policy):
-        raise InvalidField("policy", "sets nothing; delete it instead")
     if violations := [(f"policy.{name}", problem) for name, problem in invalid_fields(policy)]:
         raise InvalidField(*violations[0], tuple(violations[1:]))
 
@@ -130,6 +142,7 @@ _MAX_NUMBER: Final = 2**63 - 1
 _MAX_TIME_MS: Final = 221_845_392_000_000
 """The year 9000: an end that is computed from it is still a valid timestamp. An invalid one would break every list."""
 _NAME: Final = re.compile(r"[a-z][a-z0-9_.-]*")
+_ETAG: Final = re.compile(r"[0-9]{1,18}")
 _PAGING: Final = frozenset({"page_size", "page_token", "consistency", "min_index"})
 
 
@@ -140,9 +153,12 @@ def put_from_request(kind: Kind, request: Any) -> PutItem:
     if end is not None and duration is not None:
         raise InvalidField("duration", "excludes `end_time`")
     name = "duration" if hasattr(request, "duration") else "expire_after"
+    changed = _changed_fields(kind, request)
     parts = parse_all(
         origin=lambda: _origin(request, reason_required=kind.reason_required),
-        item=lambda: _complete_item(kind, request),
+        item=lambda: _checked_item(kind, request, changed),
+        mask=lambda: _mask(kind, request, changed),
+        expected_index=lambda: _expected_index(kind, request),
         begin_ms=lambda: None if begin is None else _time_ms(begin, "begin_time"),
         end_ms=lambda: None if end is None else _time_ms(end, "end_time"),
         duration_ms=lambda: kind.duration_ms if duration is None else _duration_ms(duration, name, kind.longest_ms),
@@ -156,19 +172,69 @@ def put_from_request(kind: Kind, request: Any) -> PutItem:
         parts["end_ms"],
         parts["duration_ms"],
         getattr(request, "maintenance_id", 0),
+        parts["mask"],
+        parts["expected_index"],
     )
 
 
-def _complete_item(kind: Kind, request: Any) -> Any:
-    item = item_from_request(kind, request, (*kind.key, *kind.required))
-    kind.check(item)
+def _changed_fields(kind: Kind, request: Any) -> set[str] | None:
+    """Return the fields of its item that a request changes (AIP-134); None = it replaces the item."""
+    if not hasattr(request, "update_mask") or "*" in request.update_mask.paths:
+        return None
+    source, _ = _source(kind, request)
+    changed = kind.numbers.keys() & (request.update_mask.paths or [field.name for field, _ in source.ListFields()])
+    if "loss_rule" in changed and source.loss_rule != pb.Policy.LOSS_RULE_BOUNDED:
+        changed.add("max_lost_transactions")  # The limit is a part of that rule.
+    return changed
+
+
+def _checked_item(kind: Kind, request: Any, changed: Collection[str] | None) -> Any:
+    """Return the item with its key and the fields that a request changes; a required one cannot be cleared."""
+    required = [name for name in kind.required if changed is None or name in changed]
+    ignored = () if changed is None else kind.numbers.keys() - changed
+    item = item_from_request(kind, request, (*kind.key, *required), ignored)
+    if changed is None or changed:
+        kind.check(item)
     return item
+
+
+def _mask(kind: Kind, request: Any, changed: set[str] | None) -> ItemMask | UnsetType:
+    paths = request.update_mask.paths if hasattr(request, "update_mask") else ()
+    changeable = [*kind.numbers, *(["expire_after"] if hasattr(request, "expire_after") else [])]
+    # A mask that was derived from a whole item may name its key and the fields of the log, which change nothing.
+    known = {"*", *changeable, *MESSAGES[kind.name].DESCRIPTOR.fields_by_name}
+    if foreign := [path for path in paths if path not in known]:
+        raise InvalidField("update_mask", f"contains {foreign[0][:MAX_TEXT]!r}, which is no field of the {kind.name}")
+    if changed is None:
+        return UNSET
+    lifetime = _given(request, "expire_after") is not None or not {"expire_after", "expire_time"}.isdisjoint(paths)
+    if not changed and not lifetime:
+        if paths:
+            raise InvalidField("update_mask", f"names no field that can be changed, such as `{changeable[0]}`")
+        if kind.required:
+            raise InvalidField(kind.required[0], "is required")
+        if kind.name == "policy":
+            raise InvalidField("policy", "sets nothing; to clear a field, name it in `update_mask`")
+    return ItemMask(tuple(sorted(kind.numbers[name] for name in changed)), lifetime, changed >= set(kind.required))
+
+
+def _expected_index(kind: Kind, request: Any) -> int | UnsetType:
+    source, path = _source(kind, request)
+    etag = getattr(source, "etag", "")
+    if etag and _ETAG.fullmatch(etag) is None:
+        raise InvalidField(f"{path}etag", "is not the etag of an item")
+    return int(etag) if etag else UNSET
 
 
 def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
     """Return the command of a request that deletes an item, or raise `InvalidField`."""
-    parts = parse_all(origin=lambda: _origin(request), item=lambda: item_from_request(kind, request, kind.key))
-    return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), getattr(request, "maintenance_id", 0))
+    parts = parse_all(
+        origin=lambda: _origin(request),
+        item=lambda: item_from_request(kind, request, kind.key),
+        expected_index=lambda: _expected_index(kind, request),
+    )
+    maintenance_id = getattr(request, "maintenance_id", 0)
+    return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), maintenance_id, parts["expected_index"])
 
 
 def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, registry: Registry) -> PutItem:
@@ -199,12 +265,11 @@ def filter_from_request(request: Any) -> Callable[[Item], bool]:
     return selects
 
 
-def item_from_request(kind: Kind, request: Any, required: Collection[str]) -> Any:
+def item_from_request(kind: Kind, request: Any, required: Collection[str], ignored: Collection[str] = ()) -> Any:
     """Return the item that a request describes, in its canonical form, or raise `InvalidField`."""
     message = MESSAGES[kind.name]()
-    whole = kind.name in request.DESCRIPTOR.fields_by_name  # As in `SetPolicyRequest`; others have the fields.
-    source, path = (getattr(request, kind.name), f"{kind.name}.") if whole else (request, "")
-    given = {field.name for field, _ in source.ListFields()} - Item.FROM_LOG
+    source, path = _source(kind, request)
+    given = {field.name for field, _ in source.ListFields()} - Item.FROM_LOG.union(ignored)
     parsers = {
         field.name: partial(
             _canonical,
@@ -218,8 +283,14 @@ def item_from_request(kind: Kind, request: Any, required: Collection[str]) -> An
         if field.name in given or field.name in required
     }
     if "scope" in required and source.WhichOneof("scope") is None:
-        parsers = {"scope": partial(_refuse_missing_scope, kind, whole=whole), **parsers}
+        parsers = {"scope": partial(_refuse_missing_scope, kind, whole=source is not request), **parsers}
     return type(message)(**parse_all(**parsers))
+
+
+def _source(kind: Kind, request: Any) -> tuple[Any, str]:
+    """Return the message that has the fields of the item, and the prefix of their paths."""
+    whole = kind.name in request.DESCRIPTOR.fields_by_name  # As in `SetPolicyRequest`; others have the fields.
+    return (getattr(request, kind.name), f"{kind.name}.") if whole else (request, "")
 
 
 def _refuse_missing_scope(kind: Kind, *, whole: bool) -> Any:

@@ -33,12 +33,13 @@ from services.consensus.api.registry_requests import (
 )
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
+from services.consensus.core.state.commands import RegistryCommand
 from services.consensus.core.state.registry import Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
+from services.shared.runtime.errors import ClusterUnknown, DomainError, InstanceUnknown
 from services.shared.runtime.paging import page_of
 from services.shared.runtime.system import new_uuid
 
@@ -204,7 +205,7 @@ ITEM_METHODS: Final[Mapping[str, ItemMethod]] = _item_methods()
 def replaced_item(app: ConsensusApp, method: str, request: Any) -> registry_pb2.RegistryItem | None:
     """Return the item that a call would replace or delete, None = there is none; may raise `InvalidField`."""
     item_method = ITEM_METHODS.get(method)
-    if item_method is None or item_method.lists:
+    if item_method is None or item_method.lists or request.validate_only:
         return None
     key = key_of(item_method.kind, item_from_request(item_method.kind, request, item_method.kind.key))
     item = app.loop.machine.registry.get(item_method.kind.name, key)
@@ -227,7 +228,7 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
             request.request_id = request.request_id or str(new_uuid())
             request.owner = request.owner or current_caller().name
             if method.removes:
-                item = await self._app.ask(Item, remove_from_request(method.kind, request))
+                item = await self._write(remove_from_request(method.kind, request), request)
             else:
                 item = await self.put(method.kind, request)
             return method.response(**{method.field: item.value})
@@ -241,7 +242,18 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         if (instances or cluster_id) and not request.force:
             published = self._app.loop.machine.directory.get(cluster_id) is not None
             await self._servers.require(instances, "" if published else cluster_id)
-        return await self._app.ask(Item, command)
+        return await self._write(command, request)
+
+    async def _write(self, command: RegistryCommand, request: Any) -> Item:
+        """Commit a command, or only return what it would do to the newest committed state."""
+        if not getattr(request, "validate_only", False):
+            return await self._app.ask(Item, command)
+        await self._app.read_barrier()
+        loop = self._app.loop
+        answer = loop.machine.registry.validate(loop.machine.mark.time_ms - min(loop.ahead_ms, 0), command)
+        if isinstance(answer, DomainError):
+            raise answer
+        return answer
 
     async def _list(self, method: ItemMethod, request: Any) -> Message:
         selects = filter_from_request(request)

@@ -263,6 +263,16 @@ class ChangeBlocked(DomainError):
         return {"blocker": self.blocker.name}
 
 
+@dataclass
+class MembersChanged(DomainError):
+    """The configuration is not the one that the caller has read; `configuration_index` is the current one."""
+
+    configuration_index: int
+
+    def __str__(self) -> str:
+        return "the members have changed since they were read, so nothing was written; read them again"
+
+
 _AFTER_TRANSFER: Final = {
     TransferOutcome.NO_TARGET: (
         "no member can take over: it must be ready and caught up, with a healthy store and a preference above 0; "
@@ -344,6 +354,19 @@ class ItemUnknown(DomainError):
 
     def __str__(self) -> str:
         return f"there is no {self.kind.replace('_', ' ')} for {self.key.removeprefix('instance:')}"
+
+
+@dataclass
+class ItemChanged(DomainError):
+    """The item is not the one that the caller has read; `etag` is the current one, `0` = there is no item."""
+
+    kind: str
+    key: str
+    etag: str
+
+    def __str__(self) -> str:
+        item = f"the {self.kind.replace('_', ' ')} for {self.key.removeprefix('instance:')}"
+        return f"{item} has changed since it was read, so nothing was written; read it again"
 
 
 @dataclass

@@ -10,7 +10,7 @@ from primacy.consensus.v1 import audit_pb2 as pb
 
 from services.ctl.text import Cell, Line, bad, columns, dim, good, line, strong, time_text
 
-_NOT_SHOWN: Final = frozenset(("request_id", "session_call", "log_index", "write_time"))
+_NOT_SHOWN: Final = frozenset(("request_id", "etag", "session_call", "log_index", "write_time"))
 """Fields that are omitted in text output; JSON output has them."""
 _MAX_VALUE: Final = 80
 

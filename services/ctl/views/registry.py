@@ -44,6 +44,12 @@ def written_line(item: Any, *, removed: bool = False) -> Line:
     return line(f"{absent if removed else stored}.")
 
 
+def planned_policy_line(policy: registry_pb2.Policy) -> Line:
+    """Return the sentence about a policy that was only validated."""
+    scope = "the fleet" if policy.fleet else scope_text(policy)
+    return line(f"The policy of {scope} would set {_policy_fields(policy)}{_until(policy)}. Nothing was changed.")
+
+
 def _sentences(item: Any) -> tuple[str, str]:
     """Return the sentences for an item that was stored, and for one that was removed."""
     match item:

@@ -297,7 +297,10 @@ def _tag_of(asked: Asked, index: int) -> TagTerm:
 
 async def _tag(asked: Asked) -> Any:
     instance, tag = asked.instance(), _tag_of(asked, 2)
-    await asked.client.call(REGISTRY, "SetTag", instance=instance, name=tag.name, value=tag.value, owner=asked.user)
+    mask = {"paths": ["value"]}  # Also an empty value replaces the old one.
+    await asked.client.call(
+        REGISTRY, "SetTag", instance=instance, name=tag.name, value=tag.value, update_mask=mask, owner=asked.user
+    )
     return Envelope(values.key(instance), f"{instance} tagged with {tag.name}")
 
 
@@ -339,11 +342,7 @@ async def _submit_pool(asked: Asked) -> Any:
 
 async def _set_alias(asked: Asked) -> Any:
     cluster_id, alias = next(iter((await one_cluster(asked)).clusters)), asked.query.get("alias", "")
-    names = await asked.client.listed(REGISTRY, "ListClusterNames", "cluster_names")
-    domain = next((name.domain for name in names if name.cluster_id == cluster_id), "")
-    await asked.client.call(
-        REGISTRY, "SetClusterName", cluster_id=cluster_id, alias=alias, domain=domain, owner=asked.user
-    )
+    await asked.client.call(REGISTRY, "SetClusterName", cluster_id=cluster_id, alias=alias, owner=asked.user)
     return Envelope(alias, f"Cluster {asked.hint} now has alias {alias}")
 
 

@@ -133,7 +133,10 @@ _MAX_OBSERVERS: Final = 7
 _LONGEST_DOWNTIME: Final = timedelta(days=366)
 
 policy_to_proto, _from_proto = mapping(
-    Policy, pb.Policy, names={"sources": ""}, without=("fleet", "cluster_id", "instance", "expire_time", "written")
+    Policy,
+    pb.Policy,
+    names={"sources": ""},
+    without=("fleet", "cluster_id", "instance", "expire_time", "written", "etag"),
 )
 
 

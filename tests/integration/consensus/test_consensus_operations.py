@@ -357,6 +357,20 @@ async def test_two_updates_of_a_member_at_once_are_both_made(group: Group) -> No
     assert (found.member_id, found.preference, found.site) == (1, 70, "east")
 
 
+async def test_update_of_a_member_is_refused_after_another_change(group: Group) -> None:
+    leader = await group.leader()
+    first = await leader.group.UpdateMember(pb.UpdateMemberRequest(member=pb.Member(member_id=1, site="a")), timeout=10)
+    request = pb.UpdateMemberRequest(
+        member=pb.Member(member_id=1, site="b"), expected_configuration_index=first.configuration_index
+    )
+    await leader.group.UpdateMember(request, timeout=10)
+    request.member.site = "c"
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await leader.group.UpdateMember(request, timeout=10)
+    assert parse_error(refused.value).reason == "MEMBERS_CHANGED"
+    assert (await leader.status()).members[0].site == "b"
+
+
 async def test_leader_whose_recovery_is_silent_hands_over_to_one_whose_recovery_is_alive(tmp_path: Path) -> None:
     async with consensus_group(tmp_path, extra={"readiness_grace": "1500ms"}) as group:
         leader = await group.start()

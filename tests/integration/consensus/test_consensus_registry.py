@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import pytest
 import pytest_asyncio
-from google.protobuf import duration_pb2, timestamp_pb2
+from google.protobuf import duration_pb2, json_format, timestamp_pb2
 from google.protobuf.message import Message
 from primacy.consensus.v1 import journal_pb2
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
+from services.shared.registry.policy import values_of
 from services.shared.runtime.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 from tests.support.consensus_group import MemberProcess, acquire, consensus_group, new_id, read
@@ -153,6 +154,49 @@ async def test_rules_tags_pools_names_and_settings_are_kept(
     ):
         await deleted
     assert not (await registry.ListTags(pb.ListTagsRequest())).tags
+
+
+async def test_policy_update_keeps_strict_durability(registry: RegistryServiceAsyncStub) -> None:
+    strict = pb.Policy(fleet=True, durability=pb.Policy.DURABILITY_STRICT)
+    await registry.SetPolicy(pb.SetPolicyRequest(policy=strict, **origin()))
+    request = json_format.Parse('{"policy":{"fleet":true,"block_period":"600s"},"reason":"x"}', pb.SetPolicyRequest())
+    policy = (await registry.SetPolicy(request)).policy
+    deleted = (await registry.DeletePolicy(pb.DeletePolicyRequest(policy=policy, **origin()))).policy
+    assert (policy.durability, policy.block_period) == (pb.Policy.DURABILITY_STRICT, seconds(600))
+    assert deleted == policy
+
+
+async def test_concurrent_updates_of_different_fields_are_all_kept(registry: RegistryServiceAsyncStub) -> None:
+    cluster_id = new_id()
+    switches: list[dict[str, Any]] = [{"move_events": False}, {"rebuild_by_hook": True}, {"fence_required": True}]
+    requests = [pb.SetPolicyRequest(policy=pb.Policy(cluster_id=cluster_id, **on), **origin()) for on in switches]
+    await asyncio.gather(*map(registry.SetPolicy, requests))
+    policy = (await registry.DeletePolicy(pb.DeletePolicyRequest(policy=requests[0].policy, **origin()))).policy
+    assert values_of(policy) == {"move_events": False, "rebuild_by_hook": True, "fence_required": True}
+
+
+async def test_validated_update_is_applied_unless_the_item_has_changed(registry: RegistryServiceAsyncStub) -> None:
+    cluster_id = new_id()
+    naming = pb.SetClusterNameRequest(cluster_id=cluster_id, alias="blog", domain="blog.example", **origin())
+    stored = (await registry.SetClusterName(naming)).cluster_name
+    request = pb.SetClusterNameRequest(cluster_id=cluster_id, alias="news", validate_only=True, **origin())
+    validated = (await registry.SetClusterName(request)).cluster_name
+    assert (validated.alias, validated.domain, validated.etag) == ("news", "blog.example", stored.etag)
+    await registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, validate_only=True))
+    assert stored in (await registry.ListClusterNames(pb.ListClusterNamesRequest())).cluster_names
+
+    request.validate_only, request.etag = False, validated.etag
+    renamed = (await registry.SetClusterName(request)).cluster_name
+    assert (await registry.SetClusterName(request)).cluster_name == renamed, "P1: a repetition is no conflict"
+    request.request_id = new_id()
+    for call in (
+        registry.SetClusterName(request),
+        registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, etag=stored.etag)),
+    ):
+        stale = await refusal(call)
+        assert (stale.code, stale.reason) == (grpc.StatusCode.ABORTED, "ITEM_CHANGED")
+        assert stale.metadata["etag"] == renamed.etag
+    await registry.DeleteClusterName(pb.DeleteClusterNameRequest(cluster_id=cluster_id, etag=renamed.etag))
 
 
 async def test_contradictory_policy_is_refused_when_it_is_set(

@@ -199,6 +199,13 @@ async def test_empty_lists_say_so(ask: Ask) -> None:
         assert len((await ask(f"{noun} list")).splitlines()) == 1
 
 
+async def test_name_set_keeps_the_domain_unless_it_is_given(ask: Ask) -> None:
+    await ask(f"name set {CLUSTER} shop --domain shop.example")
+    assert (await as_json(ask, f"name set {CLUSTER} store"))["domain"] == "shop.example"
+    assert not (await as_json(ask, f"name set {CLUSTER} store --domain="))["domain"]
+    await ask(f"name delete {CLUSTER}")
+
+
 async def test_policy_set_keeps_the_other_fields_of_the_scope(ask: Ask) -> None:
     set_policy = f"policy set {CLUSTER} --reason x"
     await as_json(ask, f"{set_policy} --loss bounded --max-lost 5 --no-move-events --promotion-ignore-hosts ^backup")
@@ -209,6 +216,8 @@ async def test_policy_set_keeps_the_other_fields_of_the_scope(ask: Ask) -> None:
         "0s",
     )
     assert "max_lost_transactions" not in policy
+    assert "would set" in await ask(f"{set_policy} --mode advise --plan")
+    assert policy in (await as_json(ask, "policy list --fresh"))["policies"]
     assert "expires as a whole" in await ask(f"{set_policy} --mode observe --for 1h", code=2)
     assert "move_events" not in await as_json(ask, f"{set_policy} --mode observe --replace")
     await as_json(ask, f"policy delete {CLUSTER}")

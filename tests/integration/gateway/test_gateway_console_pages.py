@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
-from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
@@ -243,8 +242,6 @@ _REMEDIES = {
 async def test_remedies_are_buttons_and_names_lack_their_common_domain(page: Page) -> None:
     fleet = cluster_named("shop", 2, domain=".prod.example.net")
     node = _accepting(ScriptedNode(fleet))
-    stored = registry_pb2.Policy(cluster_id=fleet[0].cluster_id, fence_required=True)
-    node.answers["ListPolicies"] = lambda _: registry_pb2.ListPoliciesResponse(policies=[stored])
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".card.good b")).to_have_text(["shop-1:3306", "shop-2:3306", "shop-3:3306"])
@@ -258,7 +255,7 @@ async def test_remedies_are_buttons_and_names_lack_their_common_domain(page: Pag
                 await page.keyboard.press("Enter")
             await expect(page.locator("dialog .result"), command).to_have_text("Done.")
             await page.keyboard.press("Escape")
-        assert '"fenceRequired":true,"mode":"MODE_ACT"' in str((await request.value).post_data)
+        assert '"mode":"MODE_ACT"},"update_mask":"mode,expireAfter"' in str((await request.value).post_data)
 
 
 async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:

@@ -15,7 +15,7 @@ from enum import IntEnum
 from typing import Final, Literal
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from services.consensus.core.raft.model import Configuration, Entry, EntryKind, decode_configuration
 
@@ -83,8 +83,22 @@ class CancelReplacement(LogCommand, frozen=True):
 GroupCommand = RaiseGroupVersion | BeginReplacement | CancelReplacement
 
 
+class ItemMask(Struct, frozen=True):
+    """The parts of a stored item that a write changes.
+
+    Attributes:
+        numbers: Field numbers of the item's message; the other fields are kept.
+        lifetime: The write also decides when the item ends.
+        may_create: The write has everything that a new item needs.
+    """
+
+    numbers: tuple[int, ...]
+    lifetime: bool
+    may_create: bool
+
+
 class PutItem(LogCommand, frozen=True):
-    """Write an item; it replaces the one with the same kind and key.
+    """Write an item, in place of the one with the same kind and key.
 
     Attributes:
         kind: Field of `RegistryItem`, such as `downtime`.
@@ -94,6 +108,8 @@ class PutItem(LogCommand, frozen=True):
         end_ms: None = `duration_ms` after the start.
         duration_ms: None = the item has no end.
         create_index: Log index that created the exclusive item to prolong; 0 = a new item.
+        mask: What changes; unset = the whole item.
+        expected_index: Log index that must have written the stored item, 0 = there must be none; unset = any.
     """
 
     origin: Origin
@@ -104,15 +120,23 @@ class PutItem(LogCommand, frozen=True):
     end_ms: int | None = None
     duration_ms: int | None = None
     create_index: int = 0
+    mask: ItemMask | UnsetType = UNSET
+    expected_index: int | UnsetType = UNSET
 
 
 class RemoveItem(LogCommand, frozen=True):
-    """Delete an item; only the one created at log index `create_index`, unless that is 0."""
+    """Delete an item.
+
+    Attributes:
+        create_index: Log index that must have created it; 0 = any.
+        expected_index: As in `PutItem`.
+    """
 
     origin: Origin
     kind: str
     key: str
     create_index: int = 0
+    expected_index: int | UnsetType = UNSET
 
 
 class EndDue(LogCommand, frozen=True):

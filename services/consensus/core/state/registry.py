@@ -15,20 +15,22 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 from google.protobuf.message_factory import GetMessageClass
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.consensus.core.errors import (
     AliasTaken,
     Contradiction,
     Downtimed,
+    ItemChanged,
     ItemUnknown,
     MaintenanceHeld,
     PolicyChanged,
     RecoveriesDisabled,
     RegistryFull,
 )
-from services.consensus.core.state.commands import PutItem, RegisterRecovery, RegistryCommand, RemoveItem
+from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRecovery, RegistryCommand, RemoveItem
+from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
 from services.shared.registry.policy import values_of
 from services.shared.runtime.errors import DomainError
@@ -46,7 +48,8 @@ class Item(Struct, frozen=True, dict=True):
     """A row of `state_item`.
 
     Members compare digests, even during an upgrade, but protobuf promises equal bytes for equal messages only within
-    one version of a program. Therefore no member encodes an item again: `data` keeps the bytes of the log entry.
+    one version of a program. Therefore no member encodes an item again: `data` keeps the bytes of the log entry,
+    and an update joins the encoded fields of two entries.
 
     Attributes:
         kind: Field of `RegistryItem`.
@@ -60,7 +63,7 @@ class Item(Struct, frozen=True, dict=True):
     """
 
     FROM_LOG: ClassVar[frozenset[str]] = frozenset(
-        {"begin_time", "end_time", "expire_time", "maintenance_id", "written"}
+        {"begin_time", "end_time", "expire_time", "maintenance_id", "written", "etag"}
     )
     """Fields of the messages that are filled in from the other columns."""
 
@@ -100,6 +103,7 @@ class Item(Struct, frozen=True, dict=True):
             "expire_time": end,
             "maintenance_id": self.create_index,
             "written": written,
+            "etag": str(self.log_index),
         }
         known = message.DESCRIPTOR.fields_by_name
         message.MergeFrom(type(message)(**{name: value for name, value in columns.items() if name in known}))
@@ -177,6 +181,8 @@ def _contradiction(policy: Item, policies: Mapping[str, Item]) -> DomainError | 
 def _problem(policy: pb.Policy) -> tuple[str, str] | None:
     """Return the field that contradicts another one of the same policy, and why."""
     has_bound, has_observers = policy.HasField("max_lost_transactions"), policy.HasField("min_observers")
+    if not values_of(policy):
+        return "policy", "would set nothing; delete it instead"
     if policy.instance and values_of(policy).keys() - {"mode"}:
         return "scope", "the policy of an instance has only a mode; set the rest for its cluster"
     if (policy.loss_rule == pb.Policy.LOSS_RULE_BOUNDED) != has_bound:
@@ -282,12 +288,19 @@ class Registry:
 
     def write(self, index: int, now_ms: int, command: RegistryCommand) -> Outcome:
         """Carry out a command."""
-        match command:
-            case PutItem():
-                changes, answer = self._put(index, now_ms, command)
-            case RemoveItem():
-                changes, answer = self._remove(now_ms, command)
-        return self._noted(index, changes), answer
+        item = self._judge(index, now_ms, command)
+        if isinstance(item, DomainError):
+            return (), item
+        if isinstance(command, PutItem):
+            self._insert(item)
+            return self._noted(index, (put(ITEMS, msgspec.structs.astuple(item)),)), item
+        del self._items[item.kind][item.key]
+        return self._noted(index, (delete(ITEMS, (item.kind, item.key)),)), item
+
+    def validate(self, now_ms: int, command: RegistryCommand) -> Item | DomainError:
+        """Return the answer to a command, and change nothing. The item keeps its log index; 0 = it would be new."""
+        held = self._held(now_ms, command)
+        return self._judge(0 if held is None else held.log_index, now_ms, command)
 
     def gate(self, now_ms: int, command: RegisterRecovery) -> DomainError | None:
         """Return what blocks a recovery now, whatever was checked before its registration (F7); None = nothing."""
@@ -304,52 +317,27 @@ class Registry:
                 return Downtimed(scope, downtime.owner, downtime.reason, downtime.end_ms)
         return None
 
-    def _put(self, index: int, now_ms: int, command: PutItem) -> Outcome:
-        begin_ms = now_ms if command.begin_ms is None else command.begin_ms
-        end_ms = command.end_ms
-        if end_ms is None and command.duration_ms is not None:
-            end_ms = begin_ms + command.duration_ms
-        if end_ms is not None and end_ms <= max(begin_ms, now_ms):
-            return (), Contradiction("end_time", "is not after the start, or has passed")
-        create_index = index
-        if command.kind in EXCLUSIVE:
-            held = self._held(now_ms, command)
-            if held is not None and held.create_index != command.create_index:
-                return (), _held_by(held)
-            if held is None and command.create_index:
-                return (), ItemUnknown(command.kind, str(command.create_index))
-            if held is not None:
-                begin_ms, create_index = held.begin_ms, held.create_index
-        origin, others = command.origin, self._items[command.kind]
-        item = Item(
-            command.kind,
-            command.key,
-            command.data,
-            begin_ms,
-            end_ms,
-            create_index,
-            origin.owner,
-            origin.reason,
-            index,
-            now_ms,
-        )
-        rule = RULES.get(item.kind)
+    def _judge(self, index: int, now_ms: int, command: RegistryCommand) -> Item | DomainError:
+        """Return the item that a command writes or deletes, or why it is refused."""
+        held = self._held(now_ms, command)
+        held_index = 0 if held is None else held.log_index
+        if command.expected_index not in (UNSET, held_index):
+            return ItemChanged(command.kind, command.key, str(held_index))
+        if isinstance(command, RemoveItem):
+            if held is not None and command.create_index not in (0, held.create_index):
+                return _held_by(held)
+            return self.get(command.kind, command.key) or ItemUnknown(command.kind, command.key)
+        item = _written_item(index, now_ms, command, held)
+        if isinstance(item, Item) and command.mask is not UNSET:
+            item = _updated_item(held, item, command.mask)
+        return item if isinstance(item, DomainError) else self._refusal(item) or item
+
+    def _refusal(self, item: Item) -> DomainError | None:
+        rule, others = RULES.get(item.kind), self._items[item.kind]
         refusal = None if rule is None else rule(item, others)
         if refusal is None and item.key not in others and len(others) >= MAX_ITEMS:
-            refusal = RegistryFull(item.kind, MAX_ITEMS)
-        if refusal is not None:
-            return (), refusal
-        self._insert(item)
-        return (put(ITEMS, msgspec.structs.astuple(item)),), item
-
-    def _remove(self, now_ms: int, command: RemoveItem) -> Outcome:
-        held = self._held(now_ms, command)
-        if held is not None and command.create_index not in (0, held.create_index):
-            return (), _held_by(held)
-        item = self._items[command.kind].pop(command.key, None)
-        if item is None:
-            return (), ItemUnknown(command.kind, command.key)
-        return (delete(ITEMS, (item.kind, item.key)),), item
+            return RegistryFull(item.kind, MAX_ITEMS)
+        return refusal
 
     def _held(self, now_ms: int, command: RegistryCommand) -> Item | None:
         item = self.get(command.kind, command.key)
@@ -374,6 +362,41 @@ class Registry:
             return changes
         self.policy_revision = index
         return (*changes, put(REVISIONS, (POLICY, index)))
+
+
+def _written_item(index: int, now_ms: int, command: PutItem, held: Item | None) -> Item | DomainError:
+    """Return the item that has only the fields of a command."""
+    begin_ms = now_ms if command.begin_ms is None else command.begin_ms
+    end_ms = command.end_ms
+    if end_ms is None and command.duration_ms is not None:
+        end_ms = begin_ms + command.duration_ms
+    if end_ms is not None and end_ms <= max(begin_ms, now_ms):
+        return Contradiction("end_time", "is not after the start, or has passed")
+    create_index = index
+    if command.kind in EXCLUSIVE:
+        if held is not None and held.create_index != command.create_index:
+            return _held_by(held)
+        if held is None and command.create_index:
+            return ItemUnknown(command.kind, str(command.create_index))
+        if held is not None:
+            begin_ms, create_index = held.begin_ms, held.create_index
+    owner, reason = command.origin.owner, command.origin.reason
+    return Item(command.kind, command.key, command.data, begin_ms, end_ms, create_index, owner, reason, index, now_ms)
+
+
+def _updated_item(held: Item | None, written: Item, mask: ItemMask) -> Item | DomainError:
+    """Return the written item, with the parts of the stored one that are outside the mask."""
+    if held is None:
+        return written if mask.may_create else ItemUnknown(written.kind, written.key)
+    new = fields_by_number(written.data)  # It has the fields of the key, too.
+    kept = {number: data for number, data in fields_by_number(held.data).items() if number not in (*mask.numbers, *new)}
+    # A lifetime that is meant for some fields must not end the others, such as a strict durability, or make them last.
+    if kept and mask.numbers and mask.lifetime and (held.end_ms, written.end_ms) != (None, None):
+        return Contradiction(
+            "expire_after", f"a {written.kind} expires as a whole: also give its other fields, or replace it"
+        )
+    data = b"".join(data for _, data in sorted((kept | new).items()))
+    return msgspec.structs.replace(written, data=data, end_ms=written.end_ms if mask.lifetime else held.end_ms)
 
 
 def _held_by(item: Item) -> MaintenanceHeld:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from services.consensus.core.errors import (
     AliasTaken,
     Contradiction,
+    ItemChanged,
     ItemUnknown,
     MaintenanceHeld,
     RegistryFull,
@@ -38,6 +39,7 @@ _VALUES: Final[dict[str, Any]] = {
         RequestIdReused,
         AliasTaken,
         Contradiction,
+        ItemChanged,
         ItemUnknown,
         MaintenanceHeld,
         RegistryFull,

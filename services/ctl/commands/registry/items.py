@@ -133,6 +133,7 @@ async def set_tag(
     """Add a tag to an instance, or change its value."""
     name, _, value = tag.partition("=")
     request = pb.SetTagRequest(instance=parse_endpoint(instance), name=name, value=value, force=force, **by.fields)
+    request.update_mask.paths.append("value")
     await write(session, lambda stub: stub.SetTag, request)
 
 
@@ -180,7 +181,7 @@ def list_pools(instance: OnlyInstanceArgument = "", fresh: FreshOption = False) 
 def set_name(
     subject: ClusterArgument,
     alias: Annotated[str, typer.Argument(metavar="ALIAS")],
-    domain: Annotated[str, typer.Option(help="Its domain.")] = "",
+    domain: Annotated[str | None, typer.Option(help="Its domain, empty = none; default: unchanged.")] = None,
     force: ForceOption = False,
 ) -> None:
     """Set the name of a cluster. Exit code 1 if another cluster has the alias."""

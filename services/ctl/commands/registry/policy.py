@@ -29,8 +29,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues
 from services.ctl.text import line
-from services.ctl.views.registry import standing_lines
-from services.shared.registry.items import Scope
+from services.ctl.views.registry import planned_policy_line, standing_lines
 from services.shared.registry.policy import (
     FIELDS,
     Durability,
@@ -38,7 +37,6 @@ from services.shared.registry.policy import (
     option_name,
     stored_policy,
     value_text,
-    values_of,
 )
 from services.shared.runtime.values import parse_duration
 
@@ -93,7 +91,9 @@ async def set_policy(
     scope: ScopeArgument,
     reason: WhyOption,
     replace: Annotated[bool, typer.Option("--replace", help="Remove all other fields from the scope.")] = False,
-    plan: Annotated[bool, typer.Option("--plan", help="Only show what --durability would change.")] = False,
+    plan: Annotated[
+        bool, typer.Option("--plan", help="Only show the result, or the statements of --durability.")
+    ] = False,
     span: ExpiryOption = "",
     force: ForceOption = False,
     **options: Any,
@@ -108,24 +108,35 @@ async def set_policy(
         for name, value in options.items()
         if value is not None
     }
+    if not values:
+        raise CtlError("no field of the policy is given; `primacy policy set --help` lists them", Exit.USAGE)
     request = pb.SetPolicyRequest(
         policy=stored_policy(**values), expire_after=parse_optional_span(span), force=force, **by.fields
     )
+    request.update_mask.paths.extend(["*"] if replace else [*values, "expire_after"])
     await set_subject(session.suite, request, scope)
-    if values and not replace:
-        await _keep_other_fields(session, request)
     if "durability" in values:
         await _set_durability(session, request, values["durability"], only_plan=plan)
     elif plan:
-        raise CtlError("--plan needs --durability", Exit.USAGE)
+        policy = await _validate(session, request)
+        session.show(lambda: [planned_policy_line(policy)], policy)
     else:
         await write(session, lambda stub: stub.SetPolicy, request)
+
+
+async def _validate(session: CommandSession, request: pb.SetPolicyRequest) -> pb.Policy:
+    """Return the policy that a request would store; raise `CtlError` if it would be refused."""
+    dry_run = pb.SetPolicyRequest(validate_only=True)
+    dry_run.MergeFrom(request)
+    return (await session.suite.leader(REGISTRY.call(lambda stub: stub.SetPolicy, dry_run))).policy
 
 
 async def _set_durability(
     session: CommandSession, request: pb.SetPolicyRequest, durability: Durability, *, only_plan: bool
 ) -> None:
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
+    if only_plan:
+        await _validate(session, request)
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
     plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
     is_held = plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_ENABLED
@@ -148,19 +159,6 @@ async def _set_durability(
         with continues("the policy is stored, and recovery continues to apply it"):
             await await_durability(session, request.policy)
         session.show_progress(line(f"The servers are configured for durability {value_text(durability)}."))
-
-
-async def _keep_other_fields(session: CommandSession, request: pb.SetPolicyRequest) -> None:
-    """Add the other fields of the scope's policy to a request; raise `CtlError` if that would change their expiry."""
-    newest = pb.ListPoliciesRequest(consistency=pb.READ_CONSISTENCY_LINEARIZABLE)
-    listed = await session.suite.all(REGISTRY, lambda stub: stub.ListPolicies, newest, from_leader=True)
-    current = next((policy for policy in listed.policies if Scope.of(policy) == Scope.of(request.policy)), pb.Policy())
-    changes = values_of(request.policy)
-    others = {name: value for name, value in values_of(current).items() if name not in changes and value is not None}
-    if others and (request.HasField("expire_after") or current.HasField("expire_time")):
-        flags = ", ".join(f"--{option_name(name)}" for name in others)
-        raise CtlError(f"a policy expires as a whole: also give {flags}, or remove them with --replace", Exit.USAGE)
-    request.policy.MergeFrom(stored_policy(**others))
 
 
 @item_command(app, "delete", pb.DeletePolicyRequest)

@@ -56,12 +56,16 @@ def item_command(
 ) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Turn a function without a body into a command: its parameters are fields of the request.
 
-    The parameter `subject` is its target, scope or cluster as the user named it. The request names the method.
+    The parameter `subject` is its target, scope or cluster as the user named it. The request names the method. A
+    command `set` keeps the fields whose parameters are None.
     """
     method: Callable[[Any], Any] = attrgetter(request.DESCRIPTOR.name.removesuffix("Request"))
 
     async def change(by: Author, session: CommandSession, subject: str = "", **given: Any) -> None:
-        asked = request(**{**fields_of(request, given), **by.fields})
+        asked: Any = request(**{**fields_of(request, given), **by.fields})
+        if name == "set":
+            named = {field for field, value in given.items() if value is not None} - {"force", *by.fields}
+            asked.update_mask.paths.extend(sorted(named))
         await write(session, method, asked, subject=subject, removes=name in ("delete", "end"))
 
     async def show(session: CommandSession, *, fresh: bool, subject: str = "", **given: Any) -> None:

@@ -331,28 +331,18 @@ export const endMaintenance = (name) =>
     run: (given) => call('RegistryService/EndMaintenance', { ...given, owner: operator(), ...scopeOf(name) }),
   });
 
-/** Return the stored policy of a scope; only the scope if it has none. */
-async function policyOf(scope) {
-  const key = (policy) => policy.fleet || policy.clusterId || policy.instance;
-  let page = {};
-  do {
-    page = await call('RegistryService/ListPolicies', { consistency: 'READ_CONSISTENCY_LINEARIZABLE', page_size: 1_000, page_token: page.nextPageToken });
-    const policy = page.policies?.find((stored) => key(stored) === key(scope));
-    if (policy) return policy;
-  } while (page.nextPageToken);
-  return scope;
-}
-
 export const setMode = (name, mode) =>
   begin({
     title: `Set the policy of ${name} to ${mode}`,
     text: 'Its other fields are kept.',
     verb: 'Set it',
-    run: async (given) => {
-      const { written, expireTime, ...fields } = await policyOf(name === 'fleet' ? { fleet: true } : scopeOf(name));
-      if (expireTime) throw new Error('This policy expires as a whole. Replace it with primacy policy set --replace.');
-      return call('RegistryService/SetPolicy', { ...given, owner: operator(), policy: { ...fields, mode: `MODE_${mode.toUpperCase()}` } });
-    },
+    run: (given) =>
+      call('RegistryService/SetPolicy', {
+        ...given,
+        owner: operator(),
+        policy: { ...(name === 'fleet' ? { fleet: true } : scopeOf(name)), mode: `MODE_${mode.toUpperCase()}` },
+        update_mask: 'mode,expireAfter', // The mode does not expire, as with `primacy policy set`.
+      }),
   });
 
 export const beginDowntime = (name) =>

@@ -81,11 +81,12 @@ def test_message_has_what_the_log_adds(script: Script) -> None:
         begin_time=Timestamp(seconds=1_000),
         end_time=Timestamp(seconds=1_000, nanos=500_000_000),
         written=written,
+        etag="1",
     )
     tag = script.apply(set_tag(origin("q2"), "db1:3306", "rack", "a7"))
     assert isinstance(tag, Item)
     written = pb.Written(owner="ops", reason="because", log_index=2, write_time=Timestamp(seconds=1_000))
-    assert tag.value == pb.Tag(instance=endpoint("db1:3306"), name="rack", value="a7", written=written)
+    assert tag.value == pb.Tag(instance=endpoint("db1:3306"), name="rack", value="a7", written=written, etag="2")
 
 
 @pytest.mark.parametrize(

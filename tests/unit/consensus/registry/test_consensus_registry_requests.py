@@ -155,6 +155,7 @@ def test_words_of_any_language_are_taken() -> None:
 
 def test_one_error_names_all_invalid_fields() -> None:
     request = pb.SetPromotionRuleRequest(request_id="me", owner="ann", instance="db1:0", expire_after=Duration())
+    request.update_mask.paths.append("rule")
     with pytest.raises(InvalidField) as refusal:
         put_from_request(KINDS["promotion_rule"], request)
     assert [field for field, _ in refusal.value.violations] == ["request_id", "instance", "rule", "expire_after"]
