@@ -152,11 +152,11 @@ class AnalysisApp:
         """Follow the verdicts of the group's other members; return once the membership is known."""
 
         def changed(endpoints: Sequence[str]) -> None:
-            for endpoint in self._peer_tasks.keys() - endpoints:
+            for endpoint in sorted(self._peer_tasks.keys() - endpoints):
                 self._peer_tasks.pop(endpoint).cancel()
                 self._lost.discard(endpoint)
             self._publish(self._analyst.set_peers(endpoints, self._clock()))
-            for endpoint in endpoints - self._peer_tasks.keys():
+            for endpoint in sorted(endpoints - self._peer_tasks.keys()):
                 self._peer_tasks[endpoint] = tasks.create_task(self._follow_peer(peers, endpoint))
 
         await self._health.set_all_serving(serving=False)

@@ -187,7 +187,7 @@ class ConfirmationProbes:
         pause_ns = _NS * max(len(members) // MOST_AT_PACE, 1)
         if cluster_id and now_ns - self._looked_ns.get(cluster_id, -pause_ns) >= pause_ns:
             self._looked_ns[cluster_id] = now_ns
-            for key in members - targets:
+            for key in sorted(members - targets):
                 self._probe(key, Rank.LEAF)  # With burst priority, because the burst may need the result.
 
     def _end(self, subject: InstanceKey, running: _Running) -> None:
@@ -238,7 +238,7 @@ class ConfirmationProbes:
             del self._waiting[result.key]  # A running burst would end with this result, too.
         if not self._running:  # The usual case.
             return
-        for running in self._concerned(result.key):
+        for running in sorted(self._concerned(result.key), key=lambda running: running.burst.subject):
             running.burst.record(result)
             self._note_evidence(running, result)
             self._end_when_over(running)

@@ -202,7 +202,7 @@ def _deltas(delta: Delta, encoded: EncodedInstances) -> Iterator[bytes]:
 
 
 def _updates(delta: Delta, staleness: timedelta) -> Iterator[bytes]:
-    moved = (reading_update_of(delta.changed[key], moved=True) for key in delta.moved)
+    moved = (reading_update_of(instance, moved=True) for key, instance in delta.changed.items() if key in delta.moved)
     head = pb.Progress(staleness=duration_to_proto(staleness)).SerializeToString()
     newer = map(reading_update_to_proto, chain(moved, map(reading_update_of, delta.renewed.values())))
     for forms, _ in _batches(newer, pb.ReadingUpdate.SerializeToString):

@@ -126,7 +126,7 @@ class Poller:
             self._bursts.start(tasks)
             self._started.set()
             now_ns = self._clock.boottime_ns()
-            for key in self._first_round:
+            for key in sorted(self._first_round):
                 self._add(key, now_ns)
             self._check_ready()
             tasks.create_task(self._age())
@@ -315,7 +315,7 @@ class Poller:
     def probe_soon(self, keys: Iterable[InstanceKey]) -> None:
         """Probe instances now instead of at their due time; before `run`, all are due anyway."""
         if self._tasks is not None:
-            for key in keys:
+            for key in sorted(keys):
                 self.probe(key, ProbeDepth.ROUTINE)
 
     async def _probe_once(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult | None:
@@ -393,7 +393,7 @@ class Poller:
         if known or self._should_track(result):
             self._frontier.settle(key)
             result, delta = self._apply(result)
-            for gone in delta.removed:
+            for gone in sorted(delta.removed):
                 self._frontier.add(gone)  # The server has another main endpoint; this one is still probed.
             if key not in self._topology.instances:
                 self._frontier.add(key)

@@ -88,7 +88,7 @@ class Publisher:
         if quiet and all(map(self._topology.is_healthy, clusters)):
             self._held.hold(delta)
         else:
-            self._pending.add(self._held.release(clusters, self._topology.instances))
+            self._pending.add(self._held.release(sorted(clusters), self._topology.instances))
             self._pending.add(delta)
         if kept := self._worth_saving(delta):
             self._store.save(kept, urgent=urgent)

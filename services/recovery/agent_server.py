@@ -106,7 +106,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         self._epochs: dict[str, int] = {}
         self._publications = -1
         self._action_ids = itertools.count(1)
-        self._streams: set[_Stream] = set()
+        self._streams: list[_Stream] = []
 
     # The stream.
 
@@ -116,7 +116,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         stream = _Stream(tuple(hosts), x509.load_pem_x509_certificate(chain) if chain else None)
         log.info("recovery.agent_connected", extra={"caller": current_caller().name})
         reader = asyncio.create_task(self._read(requests, stream))
-        self._streams.add(stream)
+        self._streams.append(stream)
         try:
             while (action := await stream.outbox.get()) is not None or stream.is_open:
                 yield action or self._response(stream)
@@ -124,7 +124,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                 reader.result()
         finally:
             stream.is_open = False
-            self._streams.discard(stream)
+            self._streams.remove(stream)
             reader.cancel()
 
     def end_streams(self) -> None:
@@ -139,7 +139,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             return
         known, self._publications = self._epochs, state.publications
         self._epochs = {cluster_id: primary.epoch for cluster_id, primary in state.primaries.items()}
-        for cluster_id, _ in self._epochs.items() - known.items():
+        for cluster_id, _ in sorted(self._epochs.items() - known.items()):
             for member in state.snapshot.members(cluster_id):
                 if member.key in self._hosts:
                     self._hosts[member.key].stream.wake()

@@ -154,7 +154,7 @@ class RecoveryRunner:
         self._rollback: asyncio.Future[Recovery] | None = None
         """Result for those who cancelled the recovery."""
         self._cancelled = ""
-        self._hooks: set[asyncio.Future[StepResult]] = set()
+        self._hooks: list[asyncio.Future[StepResult]] = []
         """Running hooks and steps that a cancellation ends."""
 
     @property
@@ -413,11 +413,11 @@ class RecoveryRunner:
     async def _unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
         """Return the result of a hook or a step that the procedure waits for, or that a cancellation ended it."""
         hook = asyncio.ensure_future(call)
-        self._hooks.add(hook)
+        self._hooks.append(hook)
         try:
             await asyncio.wait((hook,))
         finally:
-            self._hooks.discard(hook)
+            self._hooks.remove(hook)
             hook.cancel()
             await asyncio.wait((hook,))  # It may have to end a program first.
         if hook.cancelled():

@@ -382,7 +382,7 @@ class Analyst:
 
     def _judge(self, touched: Iterable[InstanceKey], now: datetime, *, review: bool = True) -> FindingChanges | None:
         """Evaluate instances again; `review`: also schedule a review of their clusters."""
-        touched = tuple(touched)
+        touched = sorted(touched)
         if review:
             self._reviewer.note(touched)
         changed: set[InstanceKey] = set()

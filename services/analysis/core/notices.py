@@ -158,13 +158,13 @@ class Reviewer:
     def note(self, keys: Iterable[InstanceKey], clusters: Iterable[str] = ()) -> None:
         """Schedule a check of the clusters of these instances, and of these clusters."""
         instances = self._view.instances
-        self._due.update((instances[key].cluster_id, None) for key in keys if key in instances)
-        self._due.update(dict.fromkeys(clusters))
+        self._due.update((instances[key].cluster_id, None) for key in sorted(keys) if key in instances)
+        self._due.update(dict.fromkeys(sorted(clusters)))
 
     def note_urgent(self, keys: Collection[InstanceKey]) -> None:
         """Schedule a check of the clusters of these instances before all others."""
         self.note(keys)
-        for instance in filter(None, map(self._view.instances.get, keys)):
+        for instance in filter(None, map(self._view.instances.get, sorted(keys))):
             self._due.move_to_end(instance.cluster_id, last=False)
 
     def note_moved(self, cluster_ids: Iterable[str]) -> None:
@@ -274,7 +274,7 @@ class Reviewer:
         """Return the verdicts of all nodes for those instances on which they disagree."""
         actionable = {key for key in members if key in judged and judged[key].actionable}
         actionable |= self._peers.actionable_among(members)
-        held = {key: self._verdicts.since(key) for key in actionable}
+        held = {key: self._verdicts.since(key) for key in sorted(actionable)}
         differing = {
             key: self._peers.differing(key, verdict[0], verdict[1], now)
             for key, verdict in held.items()

@@ -53,7 +53,7 @@ class TopologyView:
         return self.change(
             TopologyDelta(
                 changed_instances=tuple(snapshot.instances.values()),
-                removed_instances=tuple(gone),
+                removed_instances=tuple(sorted(gone)),
                 changed_clusters=tuple(snapshot.clusters.values()),
                 removed_cluster_ids=tuple(self.clusters.keys() - snapshot.clusters.keys()),
             )
@@ -123,7 +123,8 @@ class TopologyView:
     def guests(self, cluster_id: str) -> list[Instance]:
         """Return the replicas of the servers of a cluster that belong to another one."""
         members = self._members.get(cluster_id, set())
-        return [self.instances[key] for member in members for key in self._replica_keys(member) - members]
+        guests = (key for member in members for key in self._replica_keys(member) - members)
+        return [self.instances[key] for key in sorted(guests)]
 
     def direct_replicas(self, source: InstanceKey) -> tuple[Instance, ...]:
         """Return the instances that have `source` as a source, by endpoint, even if their threads are stopped."""

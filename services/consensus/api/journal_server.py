@@ -128,7 +128,7 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
         async for revision, changed in watch_changes(self._app.loop, changed_since):
             # Only in progress messages, so that the scan does not delay the steps of a recovery.
             journal = self._app.loop.machine.journal
-            removed = [] if changed else [recovery_id for recovery_id in sent if journal.get(recovery_id) is None]
+            removed = [] if changed else sorted(recovery_id for recovery_id in sent if journal.get(recovery_id) is None)
             sent.difference_update(removed)
             sent.update(record.recovery_id for record in changed)
             yield pb.WatchRecordsResponse(revision=revision, changed=changed, removed_recovery_ids=removed)

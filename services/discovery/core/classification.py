@@ -92,7 +92,7 @@ class Classifiers:
         """
         if LABELS in answers:
             row = {column.lower(): value for column, value in next(iter(answers[LABELS]), {}).items()}
-            labels = {name: _label(name, row[name]) for name in _LABEL_COLUMNS if row.get(name) is not None}
+            labels = {name: _label(name, row[name]) for name in sorted(_LABEL_COLUMNS) if row.get(name) is not None}
             known = replace(self.by_patterns(key), lag=known.lag, **labels)
         return replace(known, lag=_seconds(_single(answers[LAG]))) if LAG in answers else known
 

@@ -230,7 +230,7 @@ class Endpoints:
         endpoints |= {InstanceKey.reported(host, replica.key.port) for host in hosts if host}
         return {
             source.key: source
-            for endpoint in endpoints
+            for endpoint in sorted(endpoints)
             for source in self._named_by(endpoint)
             if any(
                 report.key == endpoint and report.server_id == replica.server_id for report in source.replica_reports

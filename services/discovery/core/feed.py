@@ -89,13 +89,13 @@ class Feed:
         self._revision += 1
         self._changed.note((*delta.changed, *delta.renewed), self._revision)
         self._changed.drop(delta.removed)
-        self._whole.note(delta.changed.keys() - delta.moved, self._revision)
+        self._whole.note((key for key in delta.changed if key not in delta.moved), self._revision)
         self._whole.drop(delta.removed)
-        self._removed.note(delta.removed, self._revision)
+        self._removed.note(sorted(delta.removed), self._revision)
         self._removed.drop((*delta.changed, *delta.renewed))
         self._changed_clusters.note(delta.changed_clusters, self._revision)
         self._changed_clusters.drop(delta.removed_clusters)
-        self._removed_clusters.note(delta.removed_clusters, self._revision)
+        self._removed_clusters.note(sorted(delta.removed_clusters), self._revision)
         self._removed_clusters.drop(delta.changed_clusters)
         trimmed = max(self._removed.trim(self._capacity), self._removed_clusters.trim(self._capacity))
         self._oldest = max(self._oldest, trimmed)
@@ -207,7 +207,9 @@ class HeldReadings:
         read = {key: instance for key, instance in known.items() if instance.reading.succeeded}
         moved = frozenset(key for key in read if held[key])
         return Delta(
-            {key: read[key] for key in moved}, renewed={key: read[key] for key in read.keys() - moved}, moved=moved
+            {key: read[key] for key in read if held[key]},
+            renewed={key: read[key] for key in read if not held[key]},
+            moved=moved,
         )
 
     def release_oldest(self, count: int, instances: Mapping[InstanceKey, Instance]) -> Delta:

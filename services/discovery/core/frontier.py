@@ -310,7 +310,7 @@ class Frontier:
 
     def published(self, now_ns: int) -> list[InstanceKey]:
         """Return the endpoints of published primaries that this node does not know or probe yet."""
-        unknown = [key for key in self._published() if not self.is_followed(key) and not self.is_filtered(key)]
+        unknown = [key for key in sorted(self._published()) if not self.is_followed(key) and not self.is_filtered(key)]
         return self._forgotten.allowed(unknown, now_ns)
 
     def _published(self) -> set[InstanceKey]:

@@ -44,7 +44,7 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
     if is_other and (reason := _why_not_this_primary(topology, probed, homes)):
         return reason
     if is_other:
-        keys = (*topology.endpoints.with_uuid(probed.server_uuid), topology.endpoints.server_at(probed))
+        keys = (*sorted(topology.endpoints.with_uuid(probed.server_uuid)), topology.endpoints.server_at(probed))
         if reason := _why_not_this_server(topology, probed, homes, keys, ()):
             return reason
     if old.sources != probed.sources:

@@ -45,7 +45,11 @@ def reported_replicas(
     guessed = {_report(row, host, guessed=True) for row, host in islice(product(nameless, hosts), MOST_REPLICAS)}
     registered = {_report(row, str(row["Host"]), guessed=False, idle=True) for row in idle if row["Host"]}
     reports = (report for report in named | guessed | registered if report.key != key)
-    return tuple(sorted(reports, key=lambda report: (report.key, report.server_uuid, report.server_id)))
+    return tuple(
+        sorted(
+            reports, key=lambda report: (report.key, report.server_uuid, report.server_id, report.guessed, report.idle)
+        )
+    )
 
 
 def _distinguished(replicas: Rows, served: Counter[str]) -> tuple[list[Row], list[Row]]:

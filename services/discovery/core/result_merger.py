@@ -104,7 +104,7 @@ class ResultMerger:
             changes.add(self.forget(key, now))
             self._endpoints.note(probed)
         changes.add(self._topology.apply(result))
-        changes.add(self._point((*awaiting, *(replica.key for replica in self._topology.replicas(left))), now))
+        changes.add(self._point((*sorted(awaiting), *(replica.key for replica in self._topology.replicas(left))), now))
         changes.add(self._forget_unread(aliases, now))
         return changes.delta()
 

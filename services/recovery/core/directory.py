@@ -64,7 +64,7 @@ def found_primaries(
 
 def _sole_primaries(snapshot: TopologySnapshot, clusters: Collection[str]) -> Iterator[tuple[str, Instance]]:
     """Return the only writable instance with replicas of each of these clusters, by cluster ID."""
-    for cluster_id in clusters:
+    for cluster_id in sorted(clusters):
         leaders = [member for member in snapshot.members(cluster_id) if _leads(member)]
         if in_one_galera_cluster(leaders):
             # Any member is sufficient: the directory has its name.
@@ -133,7 +133,7 @@ def returned_primaries(
         records: Recoveries, which show when a server was made read-only.
     """
     published = {primary.server_uuid for primary in primaries.values()}
-    for cluster_id, key in passed_over:
+    for cluster_id, key in sorted(passed_over):
         entry, returned = primaries.get(cluster_id), snapshot.instances.get(key)
         if entry is None or returned is None or returned.server_uuid in published:
             continue
@@ -423,7 +423,7 @@ def why_unpublished(
     Args:
         may_publish: Whether this node holds the lease.
     """
-    missing = snapshot.clusters.keys() - primaries.keys()
+    missing = sorted(snapshot.clusters.keys() - primaries.keys())
     return Counter(
         _reason(snapshot, cluster_id) if may_publish else "this node does not hold the lease" for cluster_id in missing
     )

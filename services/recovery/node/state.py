@@ -237,7 +237,7 @@ class NodeState:
     def open_records(self) -> list[Record]:
         """Return the recoveries that have not ended, oldest first."""
         return sorted(
-            (self.records[recovery_id] for recovery_id in self._open),
+            (self.records[recovery_id] for recovery_id in sorted(self._open)),
             key=lambda record: record.recovery.start_time or _EVER,
         )
 

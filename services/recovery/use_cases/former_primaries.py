@@ -102,7 +102,7 @@ class FormerPrimaries:
         for primary, instance in (*returned, *locked_out):
             if primary.cluster_id not in replaced:
                 self.fence(primary, instance)
-        for cluster_id, key in fenced_by_other_recoveries(records):
+        for cluster_id, key in sorted(fenced_by_other_recoveries(records)):
             if cluster_id in node_state.primaries and key in topology.instances:
                 self.fence(node_state.primaries[cluster_id], topology.instances[key])
         for primary, writers in without_writer(topology, node_state.primaries, self.is_outdated):

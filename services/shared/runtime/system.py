@@ -8,7 +8,7 @@ one event loop, each with its own clocks, and repeat a run from its seed.
 from __future__ import annotations
 
 import asyncio
-import random
+import secrets
 import time
 import uuid
 from collections.abc import Callable
@@ -51,7 +51,6 @@ class RealSystem:
 
     monotonic_s = staticmethod(time.monotonic)
     thread_cpu_s = staticmethod(time.thread_time)
-    random_bits = staticmethod(random.SystemRandom().getrandbits)
 
     def boottime_ns(self) -> int:
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
@@ -61,6 +60,9 @@ class RealSystem:
 
     def utc_now(self) -> datetime:
         return datetime.now(UTC)
+
+    def random_bits(self, count: int) -> int:
+        return secrets.randbits(count)
 
     def in_thread(self, call: Callable[[], T]) -> asyncio.Future[T]:
         return asyncio.get_running_loop().run_in_executor(None, copy_context().run, call)

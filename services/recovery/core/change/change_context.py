@@ -156,7 +156,7 @@ def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], ...]:
         for server in (one, *snapshot.members(one.cluster_id), *snapshot.direct_replicas(one.key))
         if server.key not in above
     }
-    depths = {key: len(context.above(key)) for key in above if key in snapshot.instances}
+    depths = {key: len(context.above(key)) for key in sorted(above) if key in snapshot.instances}
     levels = (
         tuple(snapshot.instances[key] for key in depths if depths[key] == depth)
         for depth in sorted(set(depths.values()), reverse=True)

@@ -95,7 +95,7 @@ def _levelled(situation: Situation) -> Iterator[Instance]:
         if replica.reading.last_check_valid and replica.flavor is situation.primary.flavor
         if (channel := channel_from(replica, situation.failed)) and channel.io_state is ThreadState.ON
     ]
-    positions = {channel.read_position for _, channel in connected if channel.read_position}
+    positions = dict.fromkeys(channel.read_position for _, channel in connected if channel.read_position)
     if len(positions) < 2:
         return
     newest = reduce(lambda first, second: first if first.follows(second) else second, positions)

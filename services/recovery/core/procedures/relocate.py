@@ -35,7 +35,7 @@ def relocate(run: Run) -> Procedure[None]:
 
     replicas = {*attempts, *(replica.key for replica in run.snapshot.direct_replicas(run.recovery.failed))}
     lost = sorted(replicas - moved.keys())
-    for key in attempts.keys() - moved.keys():
+    for key in sorted(attempts.keys() - moved.keys()):
         reason = f"lost: could not be re-pointed: {attempts[key].error}"
         candidates[key] = PromotionCandidate(key, CandidateVerdict.REFUSED, reason=reason)
     run.update(candidates=tuple(candidates.values()), lost_replicas=tuple(lost))

@@ -53,7 +53,7 @@ def read_hooks(table: object) -> Hooks:
     """Return the hooks in a table, or raise `SnapshotFileError`."""
     if not isinstance(table, dict):
         raise SnapshotFileError((), "is not a table such as [[hooks.pre_failover]]")
-    for key in table.keys() - _KEYS:
+    for key in sorted(table.keys() - _KEYS):
         nearest = difflib.get_close_matches(key, _KEYS, n=1, cutoff=0)[0]
         raise SnapshotFileError((key,), f"unknown point; did you mean {nearest}?")
     if not isinstance(may_veto := table.get(_MAY_VETO, False), bool):
@@ -140,7 +140,9 @@ def _wrong_arguments(argv: tuple[str, ...]) -> Iterator[tuple[tuple[str | int, .
     if not argv or not argv[0] or _LOOKS_LIKE_ONE.fullmatch(argv[0]):
         yield ("argv",), "does not start with a program"
     for place, argument in enumerate(argv):
-        within = [placeholder for placeholder in PLACEHOLDERS if placeholder in argument and placeholder != argument]
+        within = [
+            placeholder for placeholder in sorted(PLACEHOLDERS) if placeholder in argument and placeholder != argument
+        ]
         if "\0" in argument:
             yield ("argv", place), "contains a null character"
         elif within:

@@ -135,7 +135,7 @@ class Notifier:
         served: set[Target] = set()
         async with asyncio.TaskGroup() as tasks:
             while True:
-                for target in self._waiting.keys() - served:
+                for target in [target for target in self._waiting if target not in served]:
                     served.add(target)
                     tasks.create_task(self._serve(target, self._waiting[target]))
                 self._target_added.clear()
