@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from tests.simulation.model.data import ChannelInfo, Relayed, Transaction, is_report
 from tests.simulation.model.session import Account, Session, connect
@@ -39,6 +39,7 @@ class Channel:
         acknowledges: The setting with which the receiver was started.
         received: MariaDB's `Gtid_IO_Pos`.
         has_half: The relay log ends in an incomplete transaction.
+        is_new: It has not connected since its source was set.
         contact_s: When the last transaction or heartbeat arrived; None = none has.
         busy_until_s: The applier executes one long statement until then.
     """
@@ -52,7 +53,7 @@ class Channel:
         self.io_state = self.sql_state = ThreadState.OFF
         self.io_errno = self.sql_errno = self.heartbeat_count = self.source_server_id = 0
         self.source_uuid = ""
-        self.acknowledges = self.has_half = False
+        self.acknowledges = self.has_half = self.is_new = False
         self.received: Transaction | None = None
         self.read_position: BinlogPosition | None = None
         self.executed_position: BinlogPosition | None = None
@@ -78,12 +79,18 @@ class Channel:
 
     def discard_relay_log(self) -> None:
         self._server.data.discard_relay_log()
-        self.has_half, self.received, self.read_position = False, None, self.executed_position
+        self.has_half, self.read_position = False, self.executed_position
 
     def forget_source(self) -> None:
         """Clear all that the channel knows of its source."""
+        self.forget_position()
+        self.received, self.io_errno, self.source_uuid = None, 0, ""
+
+    def forget_position(self) -> None:
+        """Clear what a change of the source clears; the last error of the receiver and `received` stay."""
         self.executed_position = self.contact_s = None
-        self.io_errno = self.sql_errno = self.heartbeat_count = 0
+        self.sql_errno = self.heartbeat_count = 0
+        self.is_new = True
         self.discard_relay_log()
 
     def start(self, *, receiver: bool, applier: bool) -> None:
@@ -98,6 +105,7 @@ class Channel:
             self._receiver = server.spawn(self._receive())
         if applier and self.sql_state is ThreadState.OFF:
             self.sql_state, self.sql_errno = ThreadState.ON, 0
+            server.variables.tx_read_only &= not server.variables.applier_admits
             self._applier = server.spawn(self._apply())
 
     async def stop(self, *, receiver: bool, applier: bool) -> None:
@@ -131,9 +139,9 @@ class Channel:
             session = await self._connect()
             if session is None:
                 failure_count += 1
-                self.io_errno = _CANNOT_CONNECT
                 await asyncio.sleep(self.info.retry_s)
                 continue
+            self.source_uuid, self.source_server_id = session.server.data.server_uuid, session.server.server_id
             try:
                 first = self._first_to_send(session.server)
                 if first is None:
@@ -143,6 +151,7 @@ class Channel:
                 await self._stream(session, first)
             finally:
                 session.close()
+                session.server.check_replica_count()
             self.io_state = ThreadState.CONNECTING
         self.io_state, self.acknowledges, self._receiver = ThreadState.OFF, False, None
         self._world.changed()
@@ -156,7 +165,8 @@ class Channel:
             return await connect(
                 self._world, server.host, self.info.source, Account.REPLICATION, server.variables.net_timeout_s
             )
-        except MysqlError:
+        except MysqlError as error:
+            self.io_errno = error.number if isinstance(error, StatementFailed) else _CANNOT_CONNECT
             return None
         finally:
             self._is_dialling = False
@@ -187,8 +197,7 @@ class Channel:
         dump = Dump(session, server.host, server.server_id, server.data.server_uuid, self.acknowledges, first)
         source.dumps = [*(other for other in source.dumps if other.server_id != server.server_id), dump]
         self.io_state, self.io_errno, self.has_half = ThreadState.ON, 0, False
-        self.source_uuid, self.source_server_id = source.data.server_uuid, source.server_id
-        heard_s = world.now_s
+        self.is_new, heard_s = False, world.now_s
 
         def is_linked() -> bool:
             return server.runs and not server.stalled and world.is_open(server.host, source.host)
@@ -281,13 +290,12 @@ class Channel:
             return _DUPLICATE_KEY
 
         def logged() -> Transaction:
-            data.replicated = transaction
+            data.applying = transaction
             return transaction._replace(row=None) if is_filtered else transaction
 
-        if is_filtered and not server.release.logs_filtered:
-            logged()
-        else:
+        if not is_filtered or server.release.logs_filtered:
             await server.commit(logged)
+        data.replicated, data.applying = transaction, None
         return 0
 
 

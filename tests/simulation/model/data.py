@@ -125,6 +125,7 @@ class Data:
         executed: MySQL's `gtid_executed`.
         binlog_state: See `newest_by_writer`.
         replicated: MariaDB's `gtid_slave_pos`.
+        applying: The transaction that the applier has logged, and not yet committed.
         retrieved: MySQL's `Retrieved_Gtid_Set`.
         persisted: Variables that MySQL sets at its start, over the option file.
         logged_s: When each transaction of the history was logged here.
@@ -139,6 +140,7 @@ class Data:
     executed: Gtids = field(default_factory=Gtids)
     binlog_state: dict[int, Transaction] = field(default_factory=dict)
     replicated: Transaction | None = None
+    applying: Transaction | None = None
     relay_log: deque[Relayed] = field(default_factory=deque)
     retrieved: Gtids = field(default_factory=Gtids)
     persisted: dict[str, str] = field(default_factory=dict)
@@ -204,6 +206,9 @@ class Data:
     def recover(self) -> None:
         """Do what a server does at its start."""
         self.executed = Gtids(self.history)
+        if self.applying is not None and self.applying in self.executed:
+            self.replicated = self.applying
+        self.applying = None
         self.binlog_state = newest_by_writer(self.history)
         self.rotate()
 

@@ -18,6 +18,7 @@ class Release:
         shows_waiting_commits: Its position includes the commits that wait for an acknowledgement.
         kill_ends_wait: A killed session stops waiting for an acknowledgement.
         shutdown_acknowledges: A normal shutdown reports success to the clients of waiting commits.
+        falls_back_at_once: If it is not to wait without replicas, it reports a fallback as soon as it lacks them.
         keeps_relay_log: The relay log survives a restart, and a start of both threads.
         logs_filtered: It logs an empty transaction in place of one that a filter excludes.
         syncs_channel: A change of its channel survives a power cut.
@@ -33,6 +34,7 @@ class Release:
     shows_waiting_commits: bool
     kill_ends_wait: bool
     shutdown_acknowledges: bool
+    falls_back_at_once: bool
     keeps_relay_log: bool
     logs_filtered: bool
     syncs_channel: bool
@@ -57,6 +59,7 @@ MYSQL_8_4: Final = Release(
     shows_waiting_commits=False,
     kill_ends_wait=False,
     shutdown_acknowledges=True,
+    falls_back_at_once=True,
     keeps_relay_log=True,
     logs_filtered=True,
     syncs_channel=True,
@@ -73,6 +76,7 @@ MARIADB_10_11: Final = Release(
     shows_waiting_commits=True,
     kill_ends_wait=True,
     shutdown_acknowledges=False,
+    falls_back_at_once=False,
     keeps_relay_log=False,
     logs_filtered=False,
     syncs_channel=False,

@@ -78,7 +78,8 @@ def _dynamic(server: Server) -> Row:
     variables, data = server.variables, server.data
     row = {"read_only": int(variables.read_only), "tx_read_only": int(variables.tx_read_only)}
     if not server.release.mariadb:
-        return {**row, "super_read_only": int(variables.super_read_only), "executed": position(server)}
+        super_read_only = variables.super_read_only or server.shows_super_read_only
+        return {**row, "super_read_only": int(super_read_only), "executed": position(server)}
     return {
         **row,
         "executed": position(server),
@@ -108,7 +109,10 @@ def _replication(server: Server) -> Rows:
     if info is None:
         return []
     behind_s = server.world.now_s - relay_log[0].transaction.commit_s if relay_log else 0
-    has_lag = channel.sql_state is ThreadState.ON and (relay_log or channel.io_state is ThreadState.ON)
+    # MySQL also reports a lag without a connection, while its two positions differ.
+    is_behind = not server.release.mariadb and (relay_log or channel.has_half or channel.is_new)
+    has_lag = channel.sql_state is ThreadState.ON and (is_behind or channel.io_state is ThreadState.ON)
+    is_delaying = channel.sql_state is ThreadState.ON and 0 < behind_s < info.delay_s
     read, executed = channel.read_position, channel.executed_position
     row = {
         "Source_Host": info.source.host,
@@ -123,7 +127,7 @@ def _replication(server: Server) -> Rows:
         "Last_SQL_Error": f"error {channel.sql_errno}" if channel.sql_errno else "",
         "Seconds_Behind_Source": int(behind_s) if has_lag else None,
         "SQL_Delay": int(info.delay_s),
-        "SQL_Remaining_Delay": int(info.delay_s - behind_s) if has_lag and 0 < behind_s < info.delay_s else None,
+        "SQL_Remaining_Delay": int(info.delay_s - behind_s) if is_delaying else None,
         "Source_Log_File": read and read.file,
         "Read_Source_Log_Pos": read and read.position + channel.has_half,
         "Relay_Source_Log_File": executed and executed.file,

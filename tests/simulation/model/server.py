@@ -21,7 +21,7 @@ from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.model.world import World
 
 PORT: Final = 3306
-_READ_ONLY, _INTERRUPTED = 1290, 1317
+_DUPLICATE_KEY, _READ_ONLY, _INTERRUPTED = 1062, 1290, 1317
 _DIRTY_S: Final = 30.0
 """How long Linux keeps a written page in memory."""
 _UNFLUSHED_S: Final = 1.0
@@ -30,11 +30,16 @@ _UNFLUSHED_S: Final = 1.0
 
 @dataclass(slots=True)
 class Variables:
-    """The global variables that can change at run time, or their values in an option file."""
+    """The global variables that can change at run time, or their values in an option file.
+
+    Attributes:
+        applier_admits: MariaDB's `init_slave` switches `tx_read_only` off when the applier starts; see `lock_out`.
+    """
 
     read_only: bool = False
     super_read_only: bool = False
     tx_read_only: bool = False
+    applier_admits: bool = False
     offline_mode: bool = False
     source_enabled: bool = False
     replica_enabled: bool = False
@@ -94,6 +99,7 @@ class Server:
         semi_sync_on: Commits wait for replicas; False after a timeout, until a replica has caught up.
         commit_count: Commits that have begun and not ended; `read_only` waits for them.
         blocker_count: Pending statements behind which new writes queue.
+        shows_super_read_only: A statement that sets it is pending. It shows as ON meanwhile, and `read_only` as OFF.
         acknowledged: How many transactions of the history each replica has acknowledged, by its server ID.
     """
 
@@ -117,6 +123,7 @@ class Server:
     unacknowledged_count: int = 0
     commit_count: int = 0
     blocker_count: int = 0
+    shows_super_read_only: bool = False
     variables: Variables = field(default_factory=Variables)
     sessions: list[Session] = field(default_factory=list)
     dumps: list[Dump] = field(default_factory=list)
@@ -153,6 +160,7 @@ class Server:
         self.origin, self.has_written, self.semi_sync_on = Origin.START, False, self.variables.source_enabled
         self.commit_count = self.blocker_count = self.unacknowledged_count = 0
         self.acknowledged, self.channel = {}, Channel(self)
+        self.check_replica_count()
         self.data.recover()
         if self.data.channel is not None:
             self.channel.start(receiver=True, applier=True)
@@ -225,10 +233,12 @@ class Server:
             self.origin = Origin.PRIMACY
         if read_only and not self.variables.read_only and self.commit_count:
             self.blocker_count += 1
+            self.shows_super_read_only = administrators and self.release.binds_administrators
             try:
                 await self.world.until(lambda: not self.commit_count or not session.is_open)
             finally:
                 self.blocker_count -= 1
+                self.shows_super_read_only = False
             if self.commit_count:
                 raise StatementFailed(str(self.key), _INTERRUPTED, "Query execution was interrupted")
         self.variables.read_only, self.origin = read_only, origin
@@ -250,6 +260,8 @@ class Server:
             is_bound = variables.super_read_only or (variables.read_only and session.account is Account.APPLICATION)
             if row is not None and (is_bound or session.read_only):
                 raise StatementFailed(str(self.key), _READ_ONLY, "The server is running with --read-only")
+            if row in self.data.rows:
+                raise StatementFailed(str(self.key), _DUPLICATE_KEY, "Duplicate entry")
             if session.is_open:
                 transaction = await self.commit(lambda: self._own_transaction(row, transfer_s), session)
             if not session.is_open:
@@ -297,8 +309,10 @@ class Server:
 
     async def _await_replicas(self, count: int, session: Session | None) -> None:
         variables, world = self.variables, self.world
-        if not variables.waits_without_replicas and self.client_count < variables.wait_count:
-            self.semi_sync_on = False
+        self.check_replica_count()
+        if self._skips_wait:
+            self.unacknowledged_count += 1
+            return
         if session is not None:
             session.waiting = WaitCause.SEMI_SYNC, world.now_s
 
@@ -310,6 +324,16 @@ class Server:
             self.semi_sync_on = False
         self.unacknowledged_count += not self._is_acknowledged(count)
         await world.until(lambda: self.runs)
+
+    @property
+    def _skips_wait(self) -> bool:
+        return not self.variables.waits_without_replicas and self.client_count < self.variables.wait_count
+
+    def check_replica_count(self) -> None:
+        """Fall back if too few replicas are connected, and it is not to wait without them."""
+        if self.release.falls_back_at_once and self.semi_sync_on and self._skips_wait:
+            self.semi_sync_on = False
+            self.world.changed()
 
     def _is_acknowledged(self, count: int) -> bool:
         return sum(received >= count for received in self.acknowledged.values()) >= self.variables.wait_count

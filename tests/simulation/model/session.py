@@ -32,6 +32,10 @@ class Account(enum.Enum):
     REPLICATION = enum.auto()
 
 
+UNPRIVILEGED: Final = (Account.APPLICATION, Account.REPLICATION)
+"""The accounts that `offline_mode` disconnects and refuses."""
+
+
 class Lock(enum.Enum):
     """A lock that keeps applications and the applier from writing; a server shows only the first as such."""
 
@@ -158,7 +162,7 @@ async def connect(world: World, client: str, endpoint: InstanceKey, account: Acc
         raise ServerTimeout(str(endpoint), 0, "no connection in time")
     if not is_admitted(server):
         raise ServerUnreachable(str(endpoint), errno.ECONNREFUSED, "Connection refused")
-    if server.variables.offline_mode and account is Account.APPLICATION:
+    if server.variables.offline_mode and account in UNPRIVILEGED:
         raise StatementFailed(str(endpoint), _OFFLINE, "The server is currently in offline mode")
     session = Session(server, client, account, server.variables.tx_read_only)
     server.sessions.append(session)

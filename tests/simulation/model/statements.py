@@ -6,9 +6,10 @@ from dataclasses import replace
 
 from services.recovery.core import operations as op
 from services.shared.mysql.errors import StatementFailed
+from services.shared.topology.channel import ThreadState
 from tests.simulation.model.data import ChannelInfo
 from tests.simulation.model.server import Server
-from tests.simulation.model.session import Account, Lock, Session
+from tests.simulation.model.session import UNPRIVILEGED, Lock, Session
 
 _MUST_STOP, _NOT_CONFIGURED = 3081, 1200
 
@@ -17,7 +18,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
     """Execute an operation in a session, or raise `MysqlError`."""
     server, variables = session.server, session.server.variables
     match operation:
-        case op.RefuseAllWrites():
+        case op.RefuseAllWrites(replicates=replicates):
+            variables.applier_admits |= not replicates
             variables.tx_read_only = True
             server.kill_applications()
             await server.set_read_only(session, read_only=True)
@@ -29,7 +31,7 @@ async def apply(session: Session, operation: op.Operation) -> None:
         case op.SetOfflineMode(offline=offline):
             variables.offline_mode = offline
             for client in list(server.sessions) if offline else ():
-                if client.account is Account.APPLICATION:
+                if client.account in UNPRIVILEGED:
                     client.kill()
         case op.AllowWriteTransactions() | op.RefuseWriteTransactions():
             variables.tx_read_only = isinstance(operation, op.RefuseWriteTransactions)
@@ -39,11 +41,13 @@ async def apply(session: Session, operation: op.Operation) -> None:
             session.lock = Lock.GLOBAL_READ if held else None
             await server.world.until(lambda: not (held and server.commit_count and session.is_open))
         case op.SetSemiSync():
-            was_enabled = variables.source_enabled
+            was_enabled, did_wait = variables.source_enabled, variables.waits_without_replicas
             for name, value in operation.variables(server.release.dialect).items():
                 variables.assign(name, value)
-            if variables.source_enabled != was_enabled:
+            waits_again = variables.waits_without_replicas and not did_wait and server.release.falls_back_at_once
+            if variables.source_enabled != was_enabled or waits_again:
                 server.semi_sync_on = variables.source_enabled
+            server.check_replica_count()
         case op.PersistOptions(options=options):
             server.data.persisted |= options
         case op.ReleaseCommits():
@@ -65,7 +69,8 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
             default_heartbeat_s = server.variables.net_timeout_s / 2
             info = info or ChannelInfo(config.source, default_heartbeat_s, server.release.retry_count)
             retry = config.connect_retry or (config.settings.connect_retry if config.settings else None)
-            channel.forget_source()
+            channel.forget_position()
+            channel.source_uuid = channel.source_uuid if config.source == info.source else ""
             channel.configure(
                 ChannelInfo(
                     config.source,
@@ -80,23 +85,26 @@ async def _change_channel(server: Server, operation: op.Operation) -> None:
             _require_stopped(server)
             channel.forget_source()
             channel.configure(None)
+        case op.StartReplica(channel=None) if info is None and server.release.mariadb:
+            pass  # `START ALL SLAVES` starts all that exist.
         case _ if info is None:
             raise StatementFailed(str(server.key), _NOT_CONFIGURED, "The server is not configured as replica")
         case op.StartReplica(threads=threads):
             channel.start(receiver=op.Threads.IO in threads, applier=op.Threads.SQL in threads)
         case op.SetDelay(delay=delay):
-            _change_options(server, replace(info, delay_s=delay.total_seconds()))
+            _change_options(server, replace(info, delay_s=delay.total_seconds()), channel.sql_state)
         case op.SetChannelTimers(heartbeat_period=heartbeat, connect_retry=retry, net_timeout=net_timeout):
             timers = replace(info, heartbeat_s=heartbeat.total_seconds(), retry_s=retry.total_seconds())
-            _change_options(server, timers if server.release.mariadb else replace(timers, retry_count=8_640_000))
+            timers = timers if server.release.mariadb else replace(timers, retry_count=8_640_000)
+            _change_options(server, timers, channel.io_state)
             server.variables.net_timeout_s = net_timeout.total_seconds()
         case _:
             raise NotImplementedError(f"the model has no {operation}")
 
 
-def _change_options(server: Server, info: ChannelInfo) -> None:
-    """Change options of a channel. The relay log stays only while a thread runs, which MariaDB does not allow."""
-    if not server.release.keeps_relay_log:
+def _change_options(server: Server, info: ChannelInfo, thread: ThreadState) -> None:
+    """Change options of a stopped thread. The relay log stays only while the other runs, which MariaDB forbids."""
+    if thread is not ThreadState.OFF or not server.release.keeps_relay_log:
         _require_stopped(server)
     if server.channel.is_stopped:
         server.channel.discard_relay_log()
