@@ -1,4 +1,4 @@
-"""Decides from the readings of discovery whether a primary is still followed, and which replicas can be read. Pure.
+"""Decides from the readings of discovery whether a primary is still followed. Pure.
 
 See `docs/concepts/safety.md#routing-without-a-leader`.
 """
@@ -6,11 +6,12 @@ See `docs/concepts/safety.md#routing-without-a-leader`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import PublishedPrimary, plain
+from services.shared.topology.readers import is_replica
 
 
 def possible_successors(
@@ -27,7 +28,7 @@ def possible_successors(
 def _can_succeed(primary: PublishedPrimary, member: topology_pb2.Instance) -> bool:
     if _is_promoted(member):
         return True
-    awaits_rejoin = not _is_replica(member) and not primary.former.isdisjoint(_names(member))
+    awaits_rejoin = not is_replica(member) and not primary.former.isdisjoint(_names(member))
     lacks_binary_log = member.HasField("log_bin") and not member.log_bin
     return not (awaits_rejoin or lacks_binary_log or member.promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
 
@@ -63,40 +64,5 @@ def _names(member: topology_pb2.Instance) -> set[str]:
     return {plain(endpoint) for endpoint in (member.endpoint, *member.other_endpoints)}
 
 
-def _is_replica(member: topology_pb2.Instance) -> bool:
-    return bool(member.channels) and not member.channels_left_over
-
-
 def _is_promoted(member: topology_pb2.Instance) -> bool:
-    return member.reading.last_check_valid and not member.read_only and not _is_replica(member)
-
-
-def problem_of(replica: topology_pb2.Instance, max_lag: timedelta) -> str:
-    """Return why applications should not read from a replica; empty = they may. A lag that is not known is too high."""
-    reading = replica.reading
-    if not _is_replica(replica):
-        return "is not a replica"
-    if not (reading.last_check_valid or reading.outdated):
-        return "does not respond"
-    if replica.HasField("downtime"):
-        return "is in downtime"
-    for channel in replica.channels:
-        lag = _lag(channel)
-        if channel.sql_state != topology_pb2.THREAD_STATE_ON or lag is None:
-            return "does not replicate"
-        if lag > max_lag:
-            return f"lags by {lag.total_seconds():.0f} s"
-    return ""
-
-
-def _lag(channel: topology_pb2.ReplicationChannel) -> timedelta | None:
-    """Return how old the data may be; None = not known.
-
-    While the source is down, servers report no lag. Until the replica is re-pointed, its data is as old as the last
-    heartbeat: readers need not leave all replicas during a failover.
-    """
-    if channel.HasField("lag"):
-        return channel.lag.ToTimedelta()
-    if channel.io_state == topology_pb2.THREAD_STATE_CONNECTING and channel.HasField("heartbeat_age"):
-        return channel.heartbeat_age.ToTimedelta()
-    return None
+    return member.reading.last_check_valid and not member.read_only and not is_replica(member)

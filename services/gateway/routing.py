@@ -15,13 +15,13 @@ from urllib.parse import quote, unquote
 from services.gateway.addresses import Addresses
 from services.gateway.clusters import Clusters, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
-from services.gateway.evidence import problem_of
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.values import parse_duration
+from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
 
 ROUTES: Final = "/routes/"
-_MAX_LAG: Final = "10s"
+_MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
 _HEARTBEAT_S: Final = 1.0
 _MOST_CLUSTERS: Final = 200
 """The names in a request of HAProxy must fit into its buffer of 16 KB."""

@@ -48,7 +48,8 @@ from services.recovery.integrations.publish.proxysql import (
     ProxysqlAccount,
     ProxysqlPublisher,
     ProxysqlServer,
-    wanted_writers,
+    hostgroups_version,
+    wanted_hostgroups,
 )
 from services.recovery.integrations.publish.stores import (
     StoreAccess,
@@ -238,6 +239,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             feeds,
             logins,
             lambda: [*filter(None, proxies.errors.values()), *stores.errors],
+            proxies.monitor_removals,
             ports.open_channel,
             ports.gateway_serves,
         )
@@ -291,12 +293,8 @@ def proxysql_of(
     """Return the publisher that updates ProxySQL servers while this node leads."""
     return ProxysqlPublisher(
         [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
-        lambda: wanted_writers(node_state, settings.proxysql_hostgroups) if leads() else {},
-        lambda: (
-            leads(),
-            node_state.publications,
-            [record.recovery.recovery_id for record in node_state.open_records()],
-        ),
+        lambda: wanted_hostgroups(node_state, settings.proxysql_hostgroups) if leads() else (),
+        lambda: leads() and hostgroups_version(node_state, settings.proxysql_hostgroups),
         settings.key_value_interval,
     )
 

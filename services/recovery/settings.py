@@ -6,12 +6,12 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, ClassVar
 
-from pydantic import BeforeValidator, Field, PlainValidator
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 from pydantic_settings import SettingsConfigDict
 
 from services.recovery.core.hooks import NO_HOOKS, Hooks
 from services.recovery.core.key_value_entries import StoreAddress
-from services.recovery.core.proxysql import WriterHostgroup
+from services.recovery.core.proxysql import ClusterHostgroups, require_distinct
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.recovery.integrations.notifications.messages import Target
 from services.shared.mysql.access import MysqlAccess
@@ -42,7 +42,7 @@ def parse_key_prefix(value: object) -> str:
 
 
 StoreUrl = Annotated[StoreAddress, BeforeValidator(lambda value: StoreAddress.parse(str(value)))]
-WriterGroup = Annotated[WriterHostgroup, BeforeValidator(lambda value: WriterHostgroup.parse(str(value)))]
+Hostgroups = Annotated[ClusterHostgroups, BeforeValidator(lambda value: ClusterHostgroups.parse(str(value)))]
 HookTables = Annotated[Hooks, PlainValidator(lambda value: value if value is NO_HOOKS else read_hooks(value))]
 NotifyTarget = Annotated[Target, PlainValidator(lambda value: Target.parse(str(value)))]
 KeyPrefix = Annotated[str, BeforeValidator(parse_key_prefix)]
@@ -82,8 +82,8 @@ class RecoverySettings(MysqlAccess):
 
     proxysql_servers: tuple[HostPort, ...] = ()
     """Admin interfaces of ProxySQL servers, each as `host:port`."""
-    proxysql_hostgroups: tuple[WriterGroup, ...] = ()
-    """Writer hostgroups of clusters in them: `["shop=10"]`."""
+    proxysql_hostgroups: Annotated[tuple[Hostgroups, ...], AfterValidator(require_distinct)] = ()
+    """The writer hostgroup of each cluster in them, and its reader hostgroup if it has one: `["shop=10/20"]`."""
     proxysql_user: str = "admin"
     """User of the admin interfaces."""
     proxysql_password_file: Path | None = None

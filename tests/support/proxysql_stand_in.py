@@ -1,6 +1,6 @@
 """A stand-in for the admin interface of ProxySQL: its tables in SQLite, as in ProxySQL, behind MySQL's protocol.
 
-No package of ProxySQL is at hand for the tests.
+Neither Debian nor conda-forge has a package of ProxySQL.
 """
 
 from __future__ import annotations
@@ -51,6 +51,8 @@ class ProxysqlStandIn:
     def __post_init__(self) -> None:
         for table in ("mysql_servers", "runtime_mysql_servers", "disk_mysql_servers"):
             self._tables.execute(f"CREATE TABLE {table} ({_COLUMNS})")
+        for table in ("mysql_replication_hostgroups", "runtime_mysql_replication_hostgroups"):
+            self._tables.execute(f"CREATE TABLE {table} (writer_hostgroup INT PRIMARY KEY, reader_hostgroup INT)")
 
     def answer(self, statement: str) -> Answer:
         """Execute a statement of the admin interface."""
@@ -60,6 +62,7 @@ class ProxysqlStandIn:
             match statement.upper():
                 case "LOAD MYSQL SERVERS TO RUNTIME":
                     self._copy("runtime_mysql_servers")
+                    self._copy("runtime_mysql_replication_hostgroups", "mysql_replication_hostgroups")
                     self.history.append(self.listed("runtime_mysql_servers"))
                     return None
                 case text if text.startswith("SET NAMES "):  # Clients send this at the start; ProxySQL ignores it.
@@ -80,14 +83,20 @@ class ProxysqlStandIn:
             f"SELECT hostgroup_id, hostname, port, status FROM {table} ORDER BY hostgroup_id, hostname, port"
         ).fetchall()
 
+    def online(self, hostgroup: int) -> set[str]:
+        """Return the servers of a hostgroup that get new work, as `host:port`."""
+        with self._lock:
+            rows = self.listed("runtime_mysql_servers")
+        return {f"{host}:{port}" for number, host, port, status in rows if (number, status) == (hostgroup, "ONLINE")}
+
     def close(self) -> None:
         """Discard its tables."""
         with self._lock:
             self._tables.close()
 
-    def _copy(self, table: str) -> None:
+    def _copy(self, table: str, source: str = "mysql_servers") -> None:
         self._tables.execute(f"DELETE FROM {table}")
-        self._tables.execute(f"INSERT INTO {table} SELECT * FROM mysql_servers")
+        self._tables.execute(f"INSERT INTO {table} SELECT * FROM {source}")
 
 
 @contextmanager

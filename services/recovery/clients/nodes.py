@@ -62,6 +62,7 @@ class GroupWatch:
         feeds: Feeds,
         logins: Logins,
         router_errors: Callable[[], Sequence[str]],
+        monitor_removals: Mapping[str, str],
         open_channel: OpenChannel,
         gateway_serves: Callable[[], Awaitable[bool]],
     ) -> None:
@@ -70,6 +71,7 @@ class GroupWatch:
         self._feeds = feeds
         self._logins = logins
         self._router_errors = router_errors
+        self._monitor_removals = monitor_removals
         self._open_channel = open_channel
         self._gateway_serves = gateway_serves
         self._version = version("primacy")
@@ -116,6 +118,7 @@ class GroupWatch:
                     group.not_ready("router-not-updated", f"{node.name} cannot update {error}", remedy)
                     for error in self._router_errors()
                 ),
+                *(group.router_chooses_writers(proxy, sql) for proxy, sql in self._monitor_removals.items() if sql),
             ],
         )
 

@@ -1,4 +1,4 @@
-"""The statements that make the current primary the only writer in a hostgroup of ProxySQL. Pure.
+"""The statements that give the hostgroups of a cluster in ProxySQL their servers. Pure.
 
 They are for ProxySQL's admin interface, which has tables of SQLite. `mysql_servers` is a configuration that takes
 effect with `LOAD MYSQL SERVERS TO RUNTIME`; `runtime_mysql_servers` is what is in effect.
@@ -7,7 +7,8 @@ effect with `LOAD MYSQL SERVERS TO RUNTIME`; `runtime_mysql_servers` is what is 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -15,47 +16,84 @@ from services.shared.mysql.dialect import literal
 from services.shared.topology.key import InstanceKey
 
 _HOST: Final = re.compile(r"[\w.:-]+", re.ASCII)
+_HOSTGROUPS: Final = re.compile(r"(.+)=(\d+)(?:/(\d+))?", re.ASCII)
 _COLUMNS: Final = (
     "gtid_port, weight, compression, max_connections, max_replication_lag, use_ssl, max_latency_ms, comment"
 )
-"""What a new primary takes over from the former one."""
+"""What a new server takes over from one that is listed."""
 ONLINE: Final = "ONLINE"
-_OFFLINE: Final = "OFFLINE_HARD"
-_UNUSED: Final = frozenset({_OFFLINE, "OFFLINE_SOFT"})
+OFFLINE_SOFT: Final = "OFFLINE_SOFT"
+"""It gets no new work."""
+OFFLINE_HARD: Final = "OFFLINE_HARD"
+"""Its connections are closed as well."""
 _LOAD: Final = "LOAD MYSQL SERVERS TO RUNTIME"
 _SAVE: Final = "SAVE MYSQL SERVERS TO DISK"
 
 
 @dataclass(frozen=True, slots=True)
-class WriterHostgroup:
-    """The hostgroup for the writes of a cluster."""
+class ClusterHostgroups:
+    """The hostgroups for the writes and the reads of a cluster; `reader` is None if it has none."""
 
     cluster: str
-    number: int
+    writer: int
+    reader: int | None = None
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse `shop=10`.
+        """Parse `shop=10/20` or `shop=10`.
 
         Raises:
             ValueError: The text has another form.
         """
-        cluster, _, number = text.rpartition("=")
-        if not cluster or not number.isascii() or not number.isdigit():
-            raise ValueError(f"{text!r} is not CLUSTER=HOSTGROUP, such as shop=10")
-        return cls(cluster, int(number))
+        match = _HOSTGROUPS.fullmatch(text)
+        if match is None:
+            raise ValueError(f"{text!r} is not CLUSTER=WRITER or CLUSTER=WRITER/READER, such as shop=10/20")
+        return cls(match[1], int(match[2]), None if match[3] is None else int(match[3]))
+
+
+def require_distinct(clusters: tuple[ClusterHostgroups, ...]) -> tuple[ClusterHostgroups, ...]:
+    """Return the hostgroups of clusters; raise `ValueError` if one has two uses, which could send writes to readers."""
+    uses = Counter(number for cluster in clusters for number in (cluster.writer, cluster.reader) if number is not None)
+    if repeated := [number for number, count in uses.items() if count > 1]:
+        raise ValueError(f"hostgroup {repeated[0]} is named twice")
+    return clusters
 
 
 @dataclass(frozen=True, slots=True)
-class WantedWriter:
+class WantedHostgroup:
     """What a hostgroup should have.
 
     Attributes:
-        failed: It is being replaced: no connection should go there.
+        statuses: The status of each server that may be listed; only those that are `ONLINE` are added.
+        writer: The writer hostgroup of the same cluster, if this one is for readers.
     """
 
-    primary: InstanceKey
-    failed: bool = False
+    number: int
+    statuses: Mapping[InstanceKey, str]
+    writer: int | None = None
+
+    @property
+    def online(self) -> set[InstanceKey]:
+        return {server for server, status in self.statuses.items() if status == ONLINE}
+
+
+def wanted_writer(number: int, primary: InstanceKey, *, failed: bool = False) -> WantedHostgroup:
+    """Return the writer hostgroup of a published primary; `failed`: a failover is replacing it."""
+    return WantedHostgroup(number, {primary: OFFLINE_HARD if failed else ONLINE})
+
+
+def wanted_readers(
+    number: int, writer: WantedHostgroup, members: Iterable[InstanceKey], readable: Collection[InstanceKey]
+) -> WantedHostgroup:
+    """Return the reader hostgroup: the readable replicas, or the primary while there is none.
+
+    The other members stay listed, so that they keep the weights and limits that an operator gave them.
+    """
+    statuses = {member: ONLINE if member in readable else OFFLINE_SOFT for member in members}
+    has_replica = any(replica not in writer.statuses for replica in readable)
+    for primary, status in writer.statuses.items():
+        statuses[primary] = OFFLINE_SOFT if has_replica and status == ONLINE else status
+    return WantedHostgroup(number, statuses, writer.number)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +109,7 @@ class ListedServer:
 
 
 def changes(
-    hostgroup: int, wanted: WantedWriter, configured: Iterable[ListedServer], effective: Iterable[ListedServer]
+    wanted: WantedHostgroup, configured: Collection[ListedServer], effective: Collection[ListedServer]
 ) -> tuple[str, ...]:
     """Return the statements that correct a hostgroup; none if it is correct.
 
@@ -80,30 +118,57 @@ def changes(
         effective: Its servers in `runtime_mysql_servers`.
 
     Raises:
-        ValueError: The name of the server cannot be quoted safely.
+        ValueError: The name of a server cannot be quoted safely.
     """
     if _is_correct(wanted, configured) and _is_correct(wanted, effective):
         return ()
-    host, port = wanted.primary.host, wanted.primary.port
-    if not _HOST.fullmatch(host):
-        raise ValueError(f"{host!r} is not a host name")
-    name = literal(host)
-    group, server = f"hostgroup_id = {hostgroup}", f"hostname = {name} AND port = {port}"
-    offline = f"UPDATE mysql_servers SET status = {literal(_OFFLINE)} WHERE {group} AND {server}"  # noqa: S608  checked above
-    if wanted.failed:
-        return offline, _LOAD
-    table = f"mysql_servers (hostgroup_id, hostname, port, {_COLUMNS})"
-    former = f"SELECT {hostgroup}, {name}, {port}, {_COLUMNS} FROM mysql_servers WHERE {group} LIMIT 1"  # noqa: S608
-    return (
-        f"INSERT OR IGNORE INTO {table} {former}",
-        f"INSERT OR IGNORE INTO mysql_servers (hostgroup_id, hostname, port) VALUES ({hostgroup}, {name}, {port})",  # noqa: S608
-        f"UPDATE mysql_servers SET status = {literal(ONLINE)} WHERE {group} AND {server}",  # noqa: S608
-        f"DELETE FROM mysql_servers WHERE {group} AND NOT ({server})",  # noqa: S608
-        _LOAD,
-        _SAVE,
-    )
+    group = f"hostgroup_id = {wanted.number}"
+    added = sorted(wanted.online - {row.server for row in configured})
+    statements = [statement for server in added for statement in _insertions(wanted, server)]
+    statements += [
+        f"UPDATE mysql_servers SET status = {literal(status)} WHERE {group} AND {_condition(server)}"  # noqa: S608
+        for server, status in wanted.statuses.items()
+    ]
+    listed = " OR ".join(f"({_condition(server)})" for server in wanted.statuses)
+    statements += [f"DELETE FROM mysql_servers WHERE {group} AND NOT ({listed})", _LOAD]  # noqa: S608
+    # During a failover, the next correction must not wait for a disk.
+    return tuple(statements) if OFFLINE_HARD in wanted.statuses.values() else (*statements, _SAVE)
 
 
-def _is_correct(wanted: WantedWriter, listed: Iterable[ListedServer]) -> bool:
-    used = {row.server for row in listed if row.status.upper() not in _UNUSED}
-    return wanted.primary not in used if wanted.failed else used == {wanted.primary}
+def _insertions(wanted: WantedHostgroup, server: InstanceKey) -> list[str]:
+    """Return statements that add a server like one of its hostgroup, else like the writer, else with defaults."""
+    insert, key = "INSERT OR IGNORE INTO mysql_servers", f"{wanted.number}, {_host(server)}, {server.port}"
+    copies = [
+        f"{insert} (hostgroup_id, hostname, port, {_COLUMNS})"  # noqa: S608
+        f" SELECT {key}, {_COLUMNS} FROM mysql_servers WHERE hostgroup_id = {number} LIMIT 1"
+        for number in (wanted.number, wanted.writer)
+        if number is not None
+    ]
+    return [*copies, f"{insert} (hostgroup_id, hostname, port) VALUES ({key})"]
+
+
+def _condition(server: InstanceKey) -> str:
+    return f"hostname = {_host(server)} AND port = {server.port}"
+
+
+def _host(server: InstanceKey) -> str:
+    if not _HOST.fullmatch(server.host):
+        raise ValueError(f"{server.host!r} is not a host name")
+    return literal(server.host)
+
+
+def _is_correct(wanted: WantedHostgroup, listed: Collection[ListedServer]) -> bool:
+    connected = [row for row in listed if row.status.upper() != OFFLINE_HARD]
+    used = {row.server for row in connected if row.status.upper() != OFFLINE_SOFT}
+    return used == wanted.online and all(wanted.statuses.get(row.server) != OFFLINE_HARD for row in connected)
+
+
+def monitor_removal(hostgroups: Collection[int], monitored: Iterable[tuple[int, int]]) -> str:
+    """Return the statements that keep ProxySQL's monitor from choosing the servers of hostgroups; empty = it does not.
+
+    Args:
+        monitored: The writer and reader hostgroup of each row of `mysql_replication_hostgroups`.
+    """
+    writers = sorted({writer for writer, reader in monitored if writer in hostgroups or reader in hostgroups})
+    rows = f"mysql_replication_hostgroups WHERE writer_hostgroup IN ({', '.join(map(str, writers))})"
+    return f"DELETE FROM {rows}; {_LOAD}; {_SAVE}" if writers else ""  # noqa: S608

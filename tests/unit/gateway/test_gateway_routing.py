@@ -19,10 +19,10 @@ from primacy.recovery.v1 import recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.__main__ import serving
-from services.gateway.evidence import problem_of
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
+from services.shared.topology.readers import problem_of
 from tests.support.eventually import eventually
 from tests.support.http import fetch
 

@@ -70,6 +70,15 @@ class GroupView:
         return self.reports[0] is self.local and not any(report.holds_lease for report in self.reports)
 
 
+def router_chooses_writers(proxy: str, statements: str) -> Condition:
+    """Return the problem of a ProxySQL server whose monitor fills hostgroups of primacy, until `statements` run."""
+    evidence = (
+        f"{proxy} has a hostgroup of primacy in mysql_replication_hostgroups, so it sends writes to any server with "
+        "read_only = 0, also to a former primary"
+    )
+    return not_ready("router-chooses-writers", evidence, f"run `{statements}` on its admin interface")
+
+
 def service_down(node: str, service: str) -> Condition:
     return _not_serving("service-down", f"{service} on {node} is not serving", "start it, or see its log")
 

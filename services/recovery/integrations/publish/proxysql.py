@@ -1,4 +1,4 @@
-"""Keeps the writer hostgroups of ProxySQL servers correct, through their admin interfaces.
+"""Keeps the writer and reader hostgroups of ProxySQL servers correct, through their admin interfaces.
 
 Only the node that leads does this: an isolated node may not know the current primary. Each ProxySQL server has its own
 thread, and no recovery waits for one.
@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final, NoReturn
@@ -18,10 +18,20 @@ from typing import Any, Final, NoReturn
 import pymysql
 
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.proxysql import ListedServer, WantedWriter, WriterHostgroup, changes
+from services.recovery.core.proxysql import (
+    ClusterHostgroups,
+    ListedServer,
+    WantedHostgroup,
+    changes,
+    monitor_removal,
+    wanted_readers,
+    wanted_writer,
+)
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable, keep_correct
 from services.recovery.node.state import NodeState
+from services.shared.topology.convert import instance_to_proto
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
 
 log = logging.getLogger(__name__)
 
@@ -35,9 +45,6 @@ _REPLACING: Final = frozenset(
 )
 """Recoveries during which the published primary must not be used. In a switchover it is used until its successor is."""
 
-Writers = Mapping[int, WantedWriter]
-"""What hostgroups should have, by number."""
-
 
 @dataclass(frozen=True, slots=True)
 class ProxysqlAccount:
@@ -47,23 +54,39 @@ class ProxysqlAccount:
     password: Callable[[], str]
 
 
-def wanted_writers(node_state: NodeState, hostgroups: Sequence[WriterHostgroup]) -> Writers:
-    """Return what the hostgroups should have.
+def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> Sequence[WantedHostgroup]:
+    """Return what the hostgroups should have, the writers first: they are more urgent.
 
-    A hostgroup is left alone while its cluster has no published primary, or shares its alias with another one.
+    Hostgroups are left alone while their cluster has no published primary, or shares its alias with another one; that
+    of the readers also while no member of the cluster is known.
     """
-    writers: dict[int, WantedWriter] = {}
+    writers, readers = [], []
     aliases = Counter(primary.alias for primary in node_state.primaries.values())
     by_alias = {primary.alias: primary for primary in node_state.primaries.values()}
-    for hostgroup in hostgroups:
-        if aliases[hostgroup.cluster] != 1:
+    for hostgroups in clusters:
+        if aliases[hostgroups.cluster] != 1:
             continue
-        primary = by_alias[hostgroup.cluster]
+        primary = by_alias[hostgroups.cluster]
         record = node_state.open_record(primary.cluster_id)
         recovery = None if record is None else record.recovery
         replaced = recovery is not None and recovery.kind in _REPLACING and recovery.failed == primary.endpoint
-        writers[hostgroup.number] = WantedWriter(primary.endpoint, replaced)
-    return writers
+        writer = wanted_writer(hostgroups.writer, primary.endpoint, failed=replaced)
+        writers.append(writer)
+        if hostgroups.reader is not None and (members := node_state.snapshot.members(primary.cluster_id)):
+            readable = {member.key for member in members if not problem_of(instance_to_proto(member), DEFAULT_MAX_LAG)}
+            readers.append(wanted_readers(hostgroups.reader, writer, (member.key for member in members), readable))
+    return (*writers, *readers)
+
+
+def hostgroups_version(node_state: NodeState, clusters: Sequence[ClusterHostgroups]) -> object:
+    """Return a value that changes whenever the hostgroups may need other servers, except for a growing lag."""
+    with_readers = {hostgroups.cluster for hostgroups in clusters if hostgroups.reader is not None}
+    primaries = node_state.primaries.values() if with_readers else ()
+    return (
+        node_state.publications,
+        [record.recovery.recovery_id for record in node_state.open_records()],
+        [node_state.version_of(primary.cluster_id) for primary in primaries if primary.alias in with_readers],
+    )
 
 
 class ProxysqlServer:
@@ -77,25 +100,35 @@ class ProxysqlServer:
         self._thread = ClientThread(self.name, 2 * timeout)
         self._connection: pymysql.Connection[Any] | None = None
 
-    async def correct(self, writers: Writers) -> None:
-        await self._thread.run(lambda: self._correct(writers))
+    async def correct(self, hostgroups: Sequence[WantedHostgroup]) -> str:
+        """Correct hostgroups, and return their `monitor_removal`. May raise `StoreUnavailable`."""
+        return await self._thread.run(lambda: self._correct(hostgroups))
 
     def close(self) -> None:
         self._thread.close()
 
-    def _correct(self, writers: Writers) -> None:
+    def _correct(self, hostgroups: Sequence[WantedHostgroup]) -> str:
         try:
-            for hostgroup, wanted in writers.items():
-                listed = (self._listed(table, hostgroup) for table in ("mysql_servers", "runtime_mysql_servers"))
-                for statement in changes(hostgroup, wanted, *listed):
+            for wanted in hostgroups:
+                listed = (self._listed(table, wanted.number) for table in ("mysql_servers", "runtime_mysql_servers"))
+                for statement in changes(wanted, *listed):
                     self._run(statement)
                     log.info("recovery.proxysql_changed", extra={"proxy": self.name, "statement": statement})
+            return monitor_removal({wanted.number for wanted in hostgroups}, self._monitored())
         except (pymysql.MySQLError, OSError, ValueError) as error:
             if self._connection is not None:
                 with contextlib.suppress(pymysql.MySQLError):
                     self._connection.close()
                 self._connection = None
             raise StoreUnavailable(f"{self.name}: {error}") from None
+
+    def _monitored(self) -> list[tuple[int, int]]:
+        """Return the pairs of hostgroups that ProxySQL's monitor fills, now or after the next `LOAD`."""
+        return [
+            (int(writer), int(reader))
+            for table in ("mysql_replication_hostgroups", "runtime_mysql_replication_hostgroups")
+            for writer, reader in self._run(f"SELECT writer_hostgroup, reader_hostgroup FROM {table}")  # noqa: S608
+        ]
 
     def _listed(self, table: str, hostgroup: int) -> list[ListedServer]:
         rows = self._run(f"SELECT hostname, port, status FROM {table} WHERE hostgroup_id = {hostgroup}")  # noqa: S608
@@ -124,27 +157,29 @@ class ProxysqlPublisher:
     def __init__(
         self,
         servers: Sequence[ProxysqlServer],
-        writers: Callable[[], Writers],
+        hostgroups: Callable[[], Sequence[WantedHostgroup]],
         version: Callable[[], object],
         interval: timedelta,
     ) -> None:
         """Create the publisher.
 
         Args:
-            writers: Returns what the hostgroups should have; nothing while this node does not lead.
-            version: Returns another value whenever `writers` may have changed.
+            hostgroups: Returns what the hostgroups should have; nothing while this node does not lead.
+            version: Returns another value whenever `hostgroups` may have changed.
         """
         self._servers = servers
-        self._writers = writers
+        self._hostgroups = hostgroups
         self._interval = interval
         self._version = version
         self._seen: object = None
         self.errors: dict[str, str] = {}
         """Why the last correction of each server failed; empty = it did not."""
+        self.monitor_removals: dict[str, str] = {}
+        """The statements that an operator must run on each server whose monitor also chooses writers; empty = none."""
         self._changed = {server.name: asyncio.Event() for server in servers}
 
     def notice(self) -> None:
-        """Correct the servers now if they may need other writers than before."""
+        """Correct the servers now if they may need other servers than before."""
         if self._servers and (version := self._version()) != self._seen:
             self._seen = version
             for changed in self._changed.values():
@@ -161,10 +196,9 @@ class ProxysqlPublisher:
 
     async def _keep(self, server: ProxysqlServer, changed: asyncio.Event) -> NoReturn:
         async def correct() -> bool:
-            problem, writers = "", self._writers()
+            problem, hostgroups = "", self._hostgroups()
             try:
-                if writers:
-                    await server.correct(writers)
+                self.monitor_removals[server.name] = await server.correct(hostgroups) if hostgroups else ""
             except StoreUnavailable as error:
                 problem = str(error)
             if problem != self.errors.get(server.name, ""):
