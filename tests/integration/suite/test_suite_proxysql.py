@@ -49,7 +49,7 @@ async def test_hostgroups_follow_the_directory_and_a_monitored_one_is_reported(l
             await routes(primary, replica)
 
             changes = len(proxysql.history)
-            await former.start("--read-only=OFF")
+            await former.start()  # Writable, as it was deployed.
             await replica.execute("STOP REPLICA")
             await routes(primary, primary)
             await replica.execute("START REPLICA")

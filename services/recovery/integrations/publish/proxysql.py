@@ -104,8 +104,16 @@ class ProxysqlServer:
         """Correct hostgroups, and return their `monitor_removal`. May raise `StoreUnavailable`."""
         return await self._thread.run(lambda: self._correct(hostgroups))
 
-    def close(self) -> None:
+    async def close(self) -> None:
+        with contextlib.suppress(StoreUnavailable):
+            await self._thread.run(self._disconnect)
         self._thread.close()
+
+    def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            with contextlib.suppress(pymysql.MySQLError):
+                connection.close()
 
     def _correct(self, hostgroups: Sequence[WantedHostgroup]) -> str:
         try:
@@ -116,10 +124,7 @@ class ProxysqlServer:
                     log.info("recovery.proxysql_changed", extra={"proxy": self.name, "statement": statement})
             return monitor_removal({wanted.number for wanted in hostgroups}, self._monitored())
         except (pymysql.MySQLError, OSError, ValueError) as error:
-            if self._connection is not None:
-                with contextlib.suppress(pymysql.MySQLError):
-                    self._connection.close()
-                self._connection = None
+            self._disconnect()
             raise StoreUnavailable(f"{self.name}: {error}") from None
 
     def _monitored(self) -> list[tuple[int, int]]:
@@ -191,8 +196,7 @@ class ProxysqlPublisher:
                 for server in self._servers:
                     tasks.create_task(self._keep(server, self._changed[server.name]))
         finally:
-            for server in self._servers:
-                server.close()
+            await asyncio.gather(*(server.close() for server in self._servers))
 
     async def _keep(self, server: ProxysqlServer, changed: asyncio.Event) -> NoReturn:
         async def correct() -> bool:
