@@ -292,7 +292,7 @@ def _is_there(replica: Instance, source: InstanceKey, place: BinlogPosition, *, 
 def _source_position(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tuple[BinlogPosition | None, str]:
     """Return the end position of a source's binary log, or why it cannot be used."""
     try:
-        with work.settings.session(source) as session:
+        with work.reader(source) as session:
             state = read_server(session, Instance(source))
             place = end_of_log(session)
     except MysqlError as error:
@@ -328,7 +328,7 @@ def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: 
     if stands == place:
         return True
     try:
-        with work.settings.session(source) as session:
+        with work.reader(source) as session:
             return not changes_data(session, place, stands)
     except MysqlError:
         return False

@@ -127,7 +127,7 @@ def _password(work: AnyWork, attach: ChangeSource) -> str:
 
 def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) -> BinlogPosition:
     is_here = of.instance == work.instance.key
-    with nullcontext(work.session) if is_here else work.settings.session(of.instance) as session:
+    with nullcontext(work.session) if is_here else work.reader(of.instance) as session:
         if of.own_log:
             position = end_of_log(session)
         else:
@@ -170,7 +170,7 @@ def _await_replication(work: AnyWork, wait: WaitForReplication, before: Replicat
 def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) -> Callable[[Instance], bool]:
     """Return the test for the goal of a wait; a position of another server is read now."""
     if isinstance(wait, WaitForTransactions):
-        with work.settings.session(wait.of) as session:
+        with work.reader(wait.of) as session:
             gtids = read_server(session, Instance(wait.of)).executed_gtid_set
         return lambda state: has_executed(state, gtids)
     if channel is None:

@@ -2,8 +2,9 @@
 
 Threads are in separate pools, so that a hung primary or a long clone never delays other servers. Each instance has one
 session under the fencing token of the recovery (see `session.py`), opened in advance while the registration is
-committed. A command whose connection breaks is repeated, because every step checks the server first; its result is
-unknown only if the server can no longer be reached.
+committed. A late reading is repeated by its session, and a step whose change is interrupted is repeated from its start,
+because every step checks the server first. Both follow one `RetryPolicy`, so a result is unknown only if the server has
+ended, or has not answered by the deadline of the step.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 from services.recovery.core.change.change_context import ServerDetails
@@ -50,8 +52,15 @@ from services.recovery.execute.replicas import freeze, reconnect
 from services.recovery.execute.rescue import end_rescue, rescue
 from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
 from services.recovery.execute.settings import ExecutorSettings
-from services.recovery.execute.steps import StepFailed, Work, describe, what_differs
-from services.recovery.execute.waiting import TimeLimit, answered_attempt, is_back_before
+from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, retry_policy, what_differs
+from services.recovery.execute.waiting import (
+    NoAnswer,
+    RetryPolicy,
+    TimeLimit,
+    answered_attempt,
+    is_back_before,
+    is_transient,
+)
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.transactions import changes_data
 from services.recovery.ports import LockOut
@@ -99,12 +108,8 @@ _STEPS: Final[dict[StepKind, Callable[[Any], StepResult]]] = {
     StepKind.UNDO: change,
     StepKind.RECONNECT: reconnect,
 }
-_ATTEMPTS: Final = {StepKind.FENCE: 1, StepKind.FREEZE: 2, StepKind.RESCUE: 1}
-_DEFAULT_ATTEMPTS: Final = 3
 _ABOUT_ANOTHER_SERVER: Final = (RecoveryKind.FORMER_PRIMARY, RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 """Recoveries that only read the primary. Its commits may wait for the very server that is to rejoin."""
-_ONE_ATTEMPT: Final = (StepKind.FENCE, StepKind.FREEZE)
-"""Steps that all others wait for: after one timeout the recovery continues without that server."""
 _HUNG_CONNECT_TIMEOUT: Final = timedelta(seconds=15)
 """Longest wait for a hung server to accept a connection, before a new attempt."""
 _HUNG_SERVER_TIMEOUT: Final = timedelta(hours=1)
@@ -252,60 +257,58 @@ class MysqlExecutor:
     def _execute(self, command: Command, guard: LeaseGuard, limit: TimeLimit) -> StepResult:
         """Repeat a step until its result is known, or until the server can no longer be reached."""
         assert command.instance is not None
-        kind, number = command.step.kind, command.step.number
-        slot = self._slot(command.instance.key)
+        key, number, promotes = command.instance.key, command.step.number, command.step.kind is StepKind.PROMOTE
+        slot, retry = self._slot(key), retry_policy(command, guard, self._settings.limits)
+        new_session = partial(self._settings.session, key, guard.token, self._connection(command))
         sent = unpromoted = False
-        problem, last = "", MysqlError(str(command.instance.key), 0, "no answer in time")
-        new_session = partial(self._settings.session, command.instance.key, guard.token, self._connection(command))
-        limit.begin(partial(slot.abort, unless_changed=kind is StepKind.PROMOTE))
+        responds = not command.instance.reading.has_failed  # A server that is known to be down gets one attempt.
+        problem, last = "", MysqlError(str(key), 0, "no answer in time")
+
+        def is_cut_short() -> bool:
+            return limit.is_over and not (promotes and sent)  # A promotion must find out whether it took effect.
+
+        def abort() -> None:
+            if is_cut_short():
+                slot.abort(unless_changed=promotes)
+
+        limit.begin(abort)
         with slot.use():
             silence, slot.silence = slot.silence, None
             if _is_waited_for(command) and silence is not None:
                 return _unreached(command, silence, sent, problem)
-            for left in reversed(range(_ATTEMPTS.get(kind, _DEFAULT_ATTEMPTS))):
-                if limit.is_over and not sent:
-                    break
-                try:
-                    session = slot.get(guard.token, new_session)
-                except MysqlError as error:
-                    slot.drop()
-                    asked_again = kind is StepKind.FREEZE or (kind is StepKind.PROMOTE and sent)
-                    if left and asked_again and isinstance(error, ServerTimeout):
-                        continue  # Worth another attempt.
-                    return _unreached(command, error, sent, problem, unpromoted=unpromoted)
-                session.changed = session.unpromoted = False  # Counts this step's statements only.
-                work = Work(command, session, guard, self._settings)
-                try:
-                    if guard.older_until_ns is not None:
-                        session.take(guard)
-                    return _STEPS[kind](work)
-                except LeaseLost as lost:
-                    slot.drop()
-                    # Only these steps can do without their server. A promotion that has begun is continued instead.
-                    begun = kind is StepKind.PROMOTE and (sent or session.changed)
-                    if limit.seconds is None or begun or not isinstance(lost, HoldOver):
-                        raise
-                    sent, last = sent or session.changed, ServerTimeout(last.endpoint, 0, f"it took too long: {lost}")
-                    problem = describe(last)
-                    break
-                except GivenUp as given_up:
-                    return StepResult(number, StepState.FAILED, error=f"stopped waiting: {given_up}")
-                except StepFailed as failed:
-                    return work.failed(failed.error, failed.remaining)
-                except (ServerTimeout, ConnectionLost) as error:
-                    unpromoted = session.changed and not sent and session.unpromoted
-                    sent = sent or session.changed
-                    last, problem = error, describe(error)
-                    slot.drop()
-                    if kind in _ONE_ATTEMPT and isinstance(error, ServerTimeout):
+            try:
+                for _ in chain([None], retry.attempts() if retry else ()):
+                    if is_cut_short():
                         break
-                except MysqlError as error:
-                    remaining = command.step.statements
-                    return StepResult(number, StepState.FAILED, error=describe(error), remaining=remaining)
-                finally:
-                    session.progress = ""
-        if limit.is_over and not (sent and kind is StepKind.PROMOTE):
-            last = ServerTimeout(last.endpoint, 0, f"no complete answer within {limit.seconds:g} s")
+                    try:
+                        session = slot.get(guard.token, partial(new_session, retry if responds else None))
+                    except MysqlError as error:
+                        slot.drop()
+                        last = error
+                        break
+                    responds, session.retry = True, retry
+                    session.changed = session.unpromoted = False  # Counts this step's statements only.
+                    try:
+                        return _run(Work(command, session, guard, self._settings))
+                    except (ServerTimeout, ConnectionLost) as error:
+                        unpromoted = session.changed and not sent and session.unpromoted
+                        last, problem = error, describe(error)
+                        slot.drop()
+                        if not is_transient(error):
+                            break
+                    finally:
+                        sent, session.progress = sent or session.changed, ""
+            except GivenUp as given_up:
+                return StepResult(number, StepState.FAILED, error=f"stopped waiting: {given_up}")
+            except LeaseLost as lost:
+                slot.drop()
+                # Only these steps can do without their server. A promotion that has begun is continued instead.
+                if limit.seconds is None or (promotes and sent) or not isinstance(lost, HoldOver):
+                    raise
+                last = ServerTimeout(str(key), 0, f"it took too long: {lost}")
+                problem = describe(last)
+        if is_cut_short():
+            last = ServerTimeout(str(key), 0, f"no complete answer within {limit.seconds:g} s")
             problem = describe(last)
         return _unreached(command, last, sent, problem, unpromoted=unpromoted)
 
@@ -393,7 +396,7 @@ class MysqlExecutor:
 
         def ask() -> T:
             try:
-                with self._settings.session(instance.key) as session:
+                with self._settings.session(instance.key, retry=self._retry_of(instance)) as session:
                     return read(session)
             except MysqlError:
                 return otherwise
@@ -401,16 +404,19 @@ class MysqlExecutor:
         return await asyncio.get_running_loop().run_in_executor(self._servers, ask)
 
     def _read(self, instance: Instance, limit: TimeLimit, settings: bool) -> Instance:
-        slot = self._slots.get(instance.key)
+        slot, retry = self._slots.get(instance.key), self._retry_of(instance)
         if slot is not None and not settings and not slot.lock.locked():
             # The guards read while no server is writable, and a new connection takes several round trips.
             with slot.use():
                 try:
                     if slot.session is not None and slot.session.is_open:
+                        slot.session.retry = retry
                         return read_server(slot.session, instance)
-                except MysqlError:
+                except MysqlError as error:
                     slot.drop()
-        session = self._settings.session(instance.key)
+                    if isinstance(error, NoAnswer):
+                        return unreadable(instance, describe(error))
+        session = self._settings.session(instance.key, retry=retry)
         limit.begin(session.abort)
         try:
             with session:
@@ -418,6 +424,10 @@ class MysqlExecutor:
                 return read_configuration(session, state) if settings else state
         except MysqlError as error:
             return unreadable(instance, describe(error))
+
+    def _retry_of(self, instance: Instance) -> RetryPolicy | None:
+        """Return how long a reading outside a step is waited for; a server known to be down gets one attempt."""
+        return None if instance.reading.has_failed else RetryPolicy(self._settings.limits.replica)
 
     def _slot(self, key: InstanceKey) -> SessionSlot:
         return self._slots.setdefault(key, SessionSlot())
@@ -471,6 +481,27 @@ class MysqlExecutor:
         self._clones.shutdown(wait=False, cancel_futures=True)
 
 
+def _run(work: AnyWork) -> StepResult:
+    """Run a step once.
+
+    Raises:
+        ServerTimeout, ConnectionLost: Its result is not known.
+        GivenUp, LeaseLost: It must not continue.
+    """
+    try:
+        if work.guard.older_until_ns is not None:
+            work.session.take(work.guard)
+        return _STEPS[work.command.step.kind](work)
+    except StepFailed as failed:
+        return work.failed(failed.error, failed.remaining)
+    except MysqlError as error:
+        is_own = error.endpoint == str(work.session.key)
+        if is_own and isinstance(error, ServerTimeout | ConnectionLost):
+            raise
+        problem = describe(error) if is_own else f"{error.endpoint} could not be read: {describe(error)}"
+        return StepResult(work.number, StepState.FAILED, error=problem, remaining=work.command.step.statements)
+
+
 def _is_waited_for(command: Command) -> bool:
     """Return whether a failover waits for this fence; a fence in parallel to other steps may take longer."""
     is_alive = command.instance is not None and command.instance.stalled  # It must not be given up after 100 ms.
@@ -481,7 +512,7 @@ def _unreached(
     command: Command, error: MysqlError, sent: bool, earlier: str, *, unpromoted: bool = False
 ) -> StepResult:
     number, problem = command.step.number, describe(error)
-    gone = isinstance(error, ServerUnreachable) and error.number == errno.ECONNREFUSED
+    gone = isinstance(error, ServerUnreachable | NoAnswer) and error.number == errno.ECONNREFUSED
     if not sent:
         message = f"not reached: {problem}"
         if isinstance(command, FenceCommand) and isinstance(error, AccessDenied | StatementFailed) and error.number:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -51,7 +52,7 @@ def prepare(work: Work[AttachCommand]) -> StepResult:
         grants = [str(next(iter(row.values()))) for row in work.session.query("SHOW GRANTS")[0]]
         if lacking := missing_privileges(grants, [Task.CLONE], work.session.dialect):
             return work.failed(f"primacy's account lacks {', '.join(lacking)} there: see docs/how-to/rebuild.md")
-        with work.settings.session(step.source) as donor:  # A clone requires every plugin of the donor.
+        with work.reader(step.source) as donor:  # A clone requires every plugin of the donor.
             plugins |= _active_plugins(donor) & PLUGIN_LIBRARIES.keys()
     if absent := sorted(plugins - _active_plugins(work.session)):
         _install(work, state, absent)
@@ -61,7 +62,7 @@ def prepare(work: Work[AttachCommand]) -> StepResult:
 def _require_member_or_blank(work: AnyWork, state: Instance) -> None:
     if state.cluster_id == work.command.recovery.cluster_id:
         return
-    with work.settings.session(work.command.successor) as session:
+    with work.reader(work.command.successor) as session:
         extra = extra_of(state, read_server(session, Instance(session.key)))
     is_earlier_copy = bool(state.executed_gtid_set) and extra is not None and not extra
     if not is_earlier_copy and (tables := work.session.query(_ANY_TABLE, within=work.limits.statement)[0]):
@@ -91,8 +92,9 @@ def export(work: AnyWork) -> StepResult:
         work.session.progress = progress
 
     server, settings = work.instance.key, work.settings
+    connection = replace(settings.connection, connect_timeout=work.limits.replica)
     try:
-        result = export_to_directory(server, work.command.successor, settings.connection, settings.export_dir, show)
+        result = export_to_directory(server, work.command.successor, connection, settings.export_dir, show)
     except ExportFailed as error:
         return work.failed(f"{error}; its data is kept")
     return work.done(f"{result} (on {work.command.recovery.node})" if result.path else str(result))

@@ -113,7 +113,7 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
     Running threads prove nothing: both start before the first transaction arrives.
     """
     try:
-        with work.settings.session(source) as session:
+        with work.reader(source) as session:
             target = read_server(session, Instance(source)).executed_gtid_set
     except MysqlError as error:
         return f"{source} could not be read: {describe(error)}"

@@ -32,7 +32,7 @@ def renew_relay_log(work: AnyWork, channel: ReplicationChannel) -> None:
     """
     source, replica = channel.source, work.read()
     try:
-        with work.settings.session(source) as session:
+        with work.reader(source) as session:
             only_copy = why_only_copy(replica, source, [read_server(session, Instance(source))])
     except MysqlError as error:
         raise StepFailed(

@@ -45,6 +45,7 @@ from services.recovery.execute.steps import (
     Work,
     change_to_address,
     end_application_sessions,
+    sessions,
     thread_errors,
     when_applied,
     why_not_applying,
@@ -97,7 +98,7 @@ def _end_blockers(work: Work[ApplierCommand]) -> None:
     if not acknowledges or applier_activity(work.session):
         return
     try:
-        with work.settings.session(successor) as session:
+        with work.reader(successor) as session:
             semi_sync = read_semi_sync(session, Instance(successor)).semi_sync
     except MysqlError:
         return
@@ -256,10 +257,12 @@ def _stopped(work: Work[FreezeCommand]) -> Instance:
     source = work.command.source
     (stop,) = sequences.stop_receiving(work.instance, source)
     for _ in range(_STOPS):
+        sender = work.session.connection_id
         with work.attempt(stop):
             ended = work.send_or_leave(stop)
         state = _at_rest(work, source)
-        if not ended or not _receives(state, source):
+        # A statement without an answer may never have reached the server.
+        if not _receives(state, source) or (not ended and any(row["id"] == sender for row in sessions(work))):
             return state
     raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from services.recovery.core.commands import RescueCommand, StepResult
 from services.recovery.core.model.errors import HoldOver
-from services.recovery.core.operations import Operation, StartRescue, StopReplica, Threads
+from services.recovery.core.operations import Operation, StartReplica, StartRescue, StopReplica, Threads
 from services.recovery.core.positions import executed, missing, union, without
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import release_read_lock
@@ -25,24 +25,30 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.value import altered
 
 _WAIT_SLICE: Final = timedelta(milliseconds=100)
+_CONNECTION_BROKEN: Final = (1158, 1159, 1160, 1161, 2006, 2013)
+_TLS_FAILED: Final = 2026
+"""A connection that ends during the TLS handshake has the same error as a certificate that is not accepted."""
 
 
 def rescue(work: Work[RescueCommand]) -> StepResult:
     """Start the temporary channel, and wait until the replica has executed the offer; only its GTIDs prove that."""
-    command, offer, before = work.command, work.command.offer, executed(work.instance)
+    command, offer, before, retry = work.command, work.command.offer, executed(work.instance), work.session.retry
+    assert retry is not None
     assert offer is not None
     assert before is not None
     began_s, target = time.monotonic(), union(before, type(before).parse(offer.gtid_set))
     *preparations, start = command.step.operations
     assert isinstance(start, StartRescue)
-    if not work.session.dialect.mariadb:
-        end_waiting_appliers(work)  # One that waits for the rest of a transaction owns its GTID.
-    release_read_lock(work)
-    _despite_backups(work, preparations)
-    state = work.read()
-    if executed(state) != before:  # MariaDB would apply a transaction a second time.
-        return work.failed("it has applied further transactions meanwhile", reading=state)
-    work.send_all((altered(start, port=offer.port),), password=offer.password)
+    channel = work.rescue_channel()  # It runs if this step is repeated after its start.
+    if channel is None or channel.io_state is channel.sql_state is ThreadState.OFF:
+        if not work.session.dialect.mariadb:
+            end_waiting_appliers(work)  # One that waits for the rest of a transaction owns its GTID.
+        release_read_lock(work)
+        _despite_backups(work, preparations)
+        state = work.read()
+        if executed(state) != before:  # MariaDB would apply a transaction a second time.
+            return work.failed("it has applied further transactions meanwhile", reading=state)
+        work.send_all((altered(start, port=offer.port),), password=offer.password)
     progress = ProgressDeadline(math.inf, time.monotonic(), lasting=True)
     while True:
         work.guard.wait_on()
@@ -59,8 +65,21 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
             with suppress(HoldOver):
                 end_application_sessions(work)
         problem = _why_stuck(channel, left)
-        if problem or time.monotonic() - began_s >= command.timeout.total_seconds():
+        is_over = time.monotonic() >= retry.end_s
+        if problem and not is_over and _has_lost_agent(channel, start):
+            with suppress(HoldOver):  # Safe on MariaDB too: the agent sends its transactions only once.
+                work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL), StartReplica(Threads.IO, RESCUE_CHANNEL)))
+                continue
+        if problem or is_over:
             return work.failed(f"{problem or 'rescue_timeout has ended'}; {work.session.progress}", reading=state)
+
+
+def _has_lost_agent(channel: ReplicationChannel | None, start: StartRescue) -> bool:
+    """Return whether the only problem of a channel is a broken connection, as after a login that took too long."""
+    if channel is None or channel.sql_errno or channel.sql_state is ThreadState.OFF:
+        return False
+    verifies_agent = start.settings.tls_profile is not None
+    return channel.io_errno in _CONNECTION_BROKEN or (channel.io_errno == _TLS_FAILED and not verifies_agent)
 
 
 def _why_stuck(channel: ReplicationChannel | None, left: GtidSet) -> str:

@@ -19,10 +19,11 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 from services.recovery.core.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import LeaseLost
+from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, Statement
 from services.shared.mysql.errors import InvalidResponse, MysqlError, ServerTimeout, StatementFailed
@@ -34,6 +35,8 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 LOCK: Final = "primacy"
 """Name of the lock that every executor holds on a server while it changes it."""
@@ -83,11 +86,16 @@ class FencedSession:
         settings: ConnectionSettings,
         token: int,
         servers: Callable[[], TopologySnapshot] = TopologySnapshot,
+        retry: RetryPolicy | None = None,
     ) -> None:
         self.key = key
         self.token = token
         self.servers = servers
         """Returns the known servers, used to identify the sources of a replica."""
+        self.retry = retry
+        """Applies to connections and readings, never to a change; None: each gets one attempt."""
+        self.has_state = False
+        """The work relies on a lock or a variable of this connection, so a reading must not replace it unnoticed."""
         self._settings = replace(settings, program_name=program_name(token))
         self._connection = MysqlConnection(key, self._settings)
         self._aborted = False
@@ -114,6 +122,18 @@ class FencedSession:
         Raises:
             MysqlError: The server does not respond, or refuses the account.
         """
+        self._with_retry(self._connect, lambda: not self._aborted)
+
+    def _with_retry(self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
+        return attempt(timedelta()) if self.retry is None else self.retry.run(attempt, may_repeat)
+
+    def _connect(self, within: timedelta) -> None:
+        own = self._settings
+        connect, read = max(own.connect_timeout, within), max(own.read_timeout, within)
+        self._connection = MysqlConnection(self.key, replace(own, connect_timeout=connect, read_timeout=read))
+        self._taken = self._taken and not self.connection_id  # The lock ends with its connection.
+        if self._aborted:  # Aborted before this connection existed.
+            raise ServerTimeout(str(self.key), 0, "no answer in time")
         self._connection.open()
         self.connection_id = self._connection.connection_id
         version = self._connection.server_version
@@ -158,11 +178,31 @@ class FencedSession:
     def query(self, *statements: str, within: timedelta = timedelta(seconds=1)) -> list[Sequence[Row]]:
         """Run reading statements in one round trip; return the rows of each. Needs no lease.
 
+        Args:
+            within: Time for the answer; `retry` may allow more, and further attempts on a new connection.
+
         Raises:
-            MysqlError: The server refused, or did not respond within the time.
+            MysqlError: The server refused, or did not respond in time.
         """
-        self._connection.set_read_timeout(within)
-        return self._connection.query_each(*statements)
+        is_repeated = False
+
+        def attempt(allowed: timedelta) -> list[Sequence[Row]]:
+            nonlocal is_repeated
+            if is_repeated:
+                self._reconnect(allowed)
+            is_repeated = True
+            self._connection.set_read_timeout(max(within, allowed))
+            return self._connection.query_each(*statements)
+
+        return self._with_retry(attempt, lambda: not self._aborted and not self.has_state)
+
+    def _reconnect(self, within: timedelta) -> None:
+        try:
+            self._connect(within)
+        except MysqlError as error:
+            if is_transient(error):
+                raise
+            raise NoAnswer.after(error) from None  # A refused login must not look like a refused statement.
 
     def change(
         self,
@@ -212,19 +252,13 @@ class FencedSession:
             answers = self._connection.query_each(_GIVE_BACK, sql, _TAKE)
         except ServerTimeout:
             self.running = ""
-            self._connect_anew()
+            self.open()
             return False
         except MysqlError as error:
             error.problem = _hidden(statement, error.problem)
             raise
         self.running, self._taken = "", answers[-1][0]["got"] == 1
         return True
-
-    def _connect_anew(self) -> None:
-        self._connection = MysqlConnection(self.key, self._settings)
-        if self._aborted:  # Aborted before this connection existed.
-            raise ServerTimeout(str(self.key), 0, "no answer in time")
-        self.open()
 
     def take(self, guard: LeaseGuard) -> None:
         """Become the only executor on this server: kill the sessions of older ones and take the lock, once.
@@ -233,8 +267,13 @@ class FencedSession:
             LeaseLost: A newer executor uses this server, or the lease does not allow the kill of an older one.
             MysqlError: Refused, no answer in time, or an older session does not end.
         """
-        if not self._taken:
+        if self._taken:
+            return
+        had_state, self.has_state = self.has_state, True
+        try:
             self._take(guard)
+        finally:
+            self.has_state = had_state
 
     def companion(self, settings: ConnectionSettings) -> FencedSession:
         """Return a second session, not open, that acts under the lock of this one while this one waits."""

@@ -10,6 +10,7 @@ from typing import Final
 
 from services.recovery.execute.queries import Credentials
 from services.recovery.execute.session import FencedSession
+from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -30,7 +31,7 @@ class StepLimits:
     replica: timedelta = timedelta(seconds=5)
     """Longest time in which a failover waits for one replica to stop receiving and to report its position, or to begin
     its promotion; then it goes on without that replica. A healthy one needs 10 ms, and 3 s if the host of the primary
-    has vanished."""
+    has vanished. Also how long any step waits for an answer, unless it has a timeout of its own."""
     stop: timedelta = timedelta(milliseconds=250)
     """How long a failover waits for replication to stop. A thread that is connecting to a vanished host stops after 2 s
     (MySQL 9.7, MariaDB 10.11) or a minute (MariaDB 11.8); the server completes the stop without a client.
@@ -75,7 +76,11 @@ class ExecutorSettings:
     export_dir: Path = Path("exports")
 
     def session(
-        self, key: InstanceKey, token: int = _READER, connection: ConnectionSettings | None = None
+        self,
+        key: InstanceKey,
+        token: int = _READER,
+        connection: ConnectionSettings | None = None,
+        retry: RetryPolicy | None = None,
     ) -> FencedSession:
         """Return a session that is not open, by default one that only reads."""
-        return FencedSession(key, connection or self.connection, token, self.servers)
+        return FencedSession(key, connection or self.connection, token, self.servers, retry)

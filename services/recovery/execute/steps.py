@@ -11,6 +11,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from services.recovery.core import sequences
@@ -18,6 +19,7 @@ from services.recovery.core.commands import (
     ApplierCommand,
     ApplierResult,
     Command,
+    RescueCommand,
     StepResult,
     VerifyCommand,
 )
@@ -31,11 +33,13 @@ from services.recovery.core.operations import (
     Operation,
     PersistOptions,
     ResetReplica,
+    SetReadLock,
     SetSemiSync,
     StartReplica,
     StartRescue,
     StopReplica,
     Threads,
+    Wait,
     sql_of,
 )
 from services.recovery.core.positions import applied_all, channel_from, executed, missing, received, unapplied
@@ -50,7 +54,7 @@ from services.recovery.execute.queries import (
 )
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.execute.waiting import ProgressDeadline, polls
+from services.recovery.execute.waiting import ProgressDeadline, RetryPolicy, polls
 from services.shared.mysql.dialect import MASK, Statement
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, is_abbreviated, parse_gtid_set
@@ -122,6 +126,10 @@ class Work(Generic[CommandT_co]):
     def read(self) -> Instance:
         return read_server(self.session, self.instance)
 
+    def reader(self, key: InstanceKey) -> FencedSession:
+        """Return a session, not open, that reads another server and waits for it as long as for this one."""
+        return self.settings.session(key, retry=self.session.retry)
+
     def rescue_channel(self) -> ReplicationChannel | None:
         return rescue_channel_from_rows(self.session.query(self.session.dialect.show_replication_status)[0])
 
@@ -140,6 +148,8 @@ class Work(Generic[CommandT_co]):
         """
         if isinstance(operation, ChangeSource):
             operation = operation.via(self.endpoint_of(operation.config.source))
+        if isinstance(operation, SetReadLock):
+            self.session.has_state = True
         match operation:
             case KillSessions():
                 end_application_sessions(self)
@@ -199,6 +209,7 @@ class Work(Generic[CommandT_co]):
     def limit_lock_waits(self, timeout: timedelta) -> None:
         """Set how long statements wait for a lock, in whole seconds: a waiting one may block every commit."""
         self.session.query(f"SET SESSION lock_wait_timeout = {timeout.total_seconds():.0f}")
+        self.session.has_state = True
 
     @property
     def number(self) -> int:
@@ -333,6 +344,26 @@ def catch_up(work: Work[ApplierCommand]) -> StepResult:
     if channel is None or not channel.replicating:
         work.send_all(sequences.catch_up(state, work.command.source, interim))
     return _await_applied(work, work.read(), target, interim)
+
+
+def retry_policy(command: Command, guard: LeaseGuard, limits: StepLimits) -> RetryPolicy | None:
+    """Return how long a step that begins now tries to get an answer; None: it makes one attempt."""
+    step, now_s, check_lease = command.step, time.monotonic(), partial(guard.check, 0)
+    match command:
+        case _ if step.kind is StepKind.FENCE:  # The failure timeout was its wait. It is repeated as a new step.
+            return None
+        case RescueCommand(timeout=timeout):
+            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
+        case ApplierCommand(keeps_up=False) if step.kind is StepKind.CATCH_UP and step.source == command.source:
+            timeout = min(command.timeout, limits.write_block)
+            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
+        case ApplierCommand(timeout=timeout):
+            return RetryPolicy(max(timeout, limits.replica), check=guard.wait_on)
+        case _ if step.kind is StepKind.CHANGE:
+            timeouts = (operation.timeout for operation in step.operations if isinstance(operation, Wait))
+            return RetryPolicy(max((limits.replica, *timeouts)), check=guard.wait_on)
+        case _:
+            return RetryPolicy(limits.replica, check=check_lease)
 
 
 def while_writes_wait(work: Work[ApplierCommand]) -> Work[ApplierCommand]:

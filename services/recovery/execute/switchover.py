@@ -88,7 +88,7 @@ def catch_up_and_keep_up(work: Work[ApplierCommand]) -> StepResult:
     result = catch_up_by_position(work) if positions else catch_up(work)
     if result.state is not StepState.DONE or not work.command.keeps_up or source is None:
         return result
-    problem = why_behind(work, work.settings.session(source), work.session, work.command.timeout)
+    problem = why_behind(work, work.reader(source), work.session, work.command.timeout)
     return work.failed(problem) if problem else replace(result, outcome=f"keeps up with {source}")
 
 
@@ -100,7 +100,7 @@ def _catch_up_with_blocked(work: Work[ApplierCommand], key: InstanceKey) -> Step
     """
     deadline = time.monotonic() + work.limits.write_block.total_seconds()
     try:
-        with work.settings.session(key) as source:
+        with work.reader(key) as source:
             while True:
                 result = catch_up(work)
                 if result.state is not StepState.DONE or not isinstance(result, ApplierResult):
@@ -203,7 +203,7 @@ def _known_privileged_clients(work: AnyWork) -> list[str]:
     """Return the privileged clients of a former primary, or else of its successor: they may come back at any time."""
     clients, successor = work.session.privileged_clients, work.command.recovery.successor
     if not clients and successor is not None:
-        with suppress(MysqlError), work.settings.session(successor) as session:
+        with suppress(MysqlError), work.reader(successor) as session:
             clients = privileged_clients(session)
     return sorted(clients)
 
@@ -358,7 +358,7 @@ def _why_not_yet(work: AnyWork) -> str:
     The target kept up a moment ago; since then a channel was configured and an intent written.
     """
     try:
-        return why_behind(work, work.session, work.settings.session(work.command.successor), _LAST_CHECK)
+        return why_behind(work, work.session, work.reader(work.command.successor), _LAST_CHECK)
     except GivenUp as given_up:
         return f"stopped waiting: {given_up}"
 
@@ -407,7 +407,7 @@ def _errant_gtids(work: Work[ApplierCommand]) -> str:
         return ""  # Without GTID the end of its binary log shows this: see `_place`.
     state = work.read()
     try:
-        with work.settings.session(work.command.successor) as session:
+        with work.reader(work.command.successor) as session:
             present = read_server(session, Instance(session.key))
     except MysqlError:
         return ""
@@ -438,7 +438,7 @@ def copied_channel(
     work: AnyWork, replica: InstanceKey, source: InstanceKey
 ) -> tuple[ReplicationChannel | None, ReplicationAccount | None]:
     """Return the channel of a replica from a source, and a replication account."""
-    with work.settings.session(replica) as session:
+    with work.reader(replica) as session:
         state = read_settings(session, read_server(session, Instance(replica)))
         channel = channel_from(state, source)
         if channel is None:

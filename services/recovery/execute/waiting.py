@@ -1,4 +1,4 @@
-"""Waiting for a server: growing pauses, the deadline for an applier, and the return of a vanished host.
+"""Waiting for a server: late answers, polls, the deadline for an applier, and the return of a vanished host.
 
 The kernel repeats an unanswered connection attempt after 1, 3 and 7 s, and a query on an open connection after growing
 pauses too. During this time, applications could write to a former primary. So five new attempts are made per second,
@@ -8,29 +8,98 @@ which detect the return within 0.2 s.
 from __future__ import annotations
 
 import asyncio
+import errno
 import math
 import time
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import timedelta
 from itertools import chain, repeat
-from typing import Final
+from typing import Final, TypeVar
 
+from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.topology.key import InstanceKey
 
+T = TypeVar("T")
+
 _PAUSES_S: Final = (0.005, 0.01, 0.02, 0.05, 0.1)
+_RETRY_PAUSES_S: Final = (*_PAUSES_S, 0.25)
+_LONGEST_ATTEMPT_S: Final = 5.0
+"""Then a new connection is tried: a firewall may have dropped the old one, or the recovery may be cancelled."""
+_NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
+
+
+class NoAnswer(ServerTimeout):
+    """A server has not answered, and further attempts are useless; number and text are those of the last error."""
+
+    @classmethod
+    def after(cls, error: MysqlError) -> NoAnswer:
+        return cls(error.endpoint, error.number, error.problem)
+
+
+def is_transient(error: MysqlError) -> bool:
+    """Return whether another attempt may succeed. A refused connection is an answer: the process has ended."""
+    if isinstance(error, ServerUnreachable):
+        return error.number in _NO_ROUTE
+    return isinstance(error, ServerTimeout | ConnectionLost) and not isinstance(error, NoAnswer)
+
+
+@dataclass(frozen=True, slots=True)
+class RetryPolicy:
+    """A slow answer or a failed connection is tried again until the deadline of the step.
+
+    Sessions apply it to connections and readings, and the executor to a step whose change was interrupted.
+
+    Attributes:
+        timeout: Longest time without an answer.
+        end_s: A monotonic time after which nothing is tried again.
+        check: Raises an error if the work must end; called before each repetition.
+    """
+
+    timeout: timedelta
+    end_s: float = math.inf
+    check: Callable[[], None] = lambda: None
+
+    def attempts(self) -> Iterator[timedelta]:
+        """Yield how long each attempt may take: at once, and after growing pauses until the deadline."""
+        deadline_s = min(time.monotonic() + self.timeout.total_seconds(), self.end_s)
+        for pause_s in _growing(_RETRY_PAUSES_S):
+            yield timedelta(seconds=min(max(deadline_s - time.monotonic(), 0), _LONGEST_ATTEMPT_S))
+            if time.monotonic() + pause_s >= deadline_s:
+                return
+            time.sleep(pause_s)
+            self.check()
+
+    def run(self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
+        """Return the result of the first attempt that succeeds; each is told how long it may take.
+
+        Raises:
+            NoAnswer: The deadline has passed.
+            MysqlError: The error of an attempt, if it is not transient or the attempt may not be repeated.
+        """
+        for within in self.attempts():
+            try:
+                return attempt(within)
+            except MysqlError as error:
+                if not is_transient(error) or not may_repeat():
+                    raise
+                last = error
+        raise NoAnswer.after(last)
 
 
 def polls(within: timedelta) -> Iterator[None]:
-    """Yield for each poll: at once, after growing pauses, and a last time at the timeout."""
-    deadline = time.monotonic() + within.total_seconds()
-    yield
+    """Yield for each poll: at once, after growing pauses, and a last time at the timeout.
+
+    The last poll begins after the timeout: a late answer to an earlier one may describe a state that is long past.
+    """
+    deadline_s = time.monotonic() + within.total_seconds()
     for pause_s in _growing():
-        left_s = deadline - time.monotonic()
-        if left_s <= 0:
-            return
-        time.sleep(min(pause_s, left_s))
+        is_last = time.monotonic() >= deadline_s
         yield
+        if is_last:
+            return
+        time.sleep(min(pause_s, max(deadline_s - time.monotonic(), 0)))
 
 
 def pauses() -> Iterator[None]:
@@ -40,8 +109,8 @@ def pauses() -> Iterator[None]:
         yield
 
 
-def _growing() -> Iterator[float]:
-    return chain(_PAUSES_S, repeat(_PAUSES_S[-1]))
+def _growing(pauses_s: Sequence[float] = _PAUSES_S) -> Iterator[float]:
+    return chain(pauses_s, repeat(pauses_s[-1]))
 
 
 _STALLED_S: Final = 1.0

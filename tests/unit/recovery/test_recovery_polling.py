@@ -18,3 +18,9 @@ def test_last_look_is_when_the_time_is_over() -> None:
     looked = [time.monotonic() - began for _ in polls(within)]
     assert looked[-1] >= within.total_seconds() > looked[-2]
     assert looked == sorted(looked)
+
+
+def test_late_answer_is_followed_by_another_poll() -> None:
+    within = timedelta(milliseconds=30)
+    answers = [time.sleep(within.total_seconds()) for _ in polls(within)]  # type: ignore[func-returns-value]
+    assert len(answers) == 2
