@@ -56,6 +56,12 @@ CASES = [
         ("", ALL, ""),
         id="fenced in the failover: acknowledged, and lost",
     ),
+    pytest.param(
+        AcknowledgedTransactions(AcknowledgedState.BOUNDED, gtids(100), None, FAILED_OVER),
+        SAME,
+        ("", ALL, ""),
+        id="written to after its fence",
+    ),
     pytest.param(AcknowledgedTransactions(AcknowledgedState.AT_ONCE), anew(False), ("", ALL, ""), id="asynchronous"),
     pytest.param(AcknowledgedTransactions(), anew(False), ("", "", ALL), id="nothing known"),
     pytest.param(BOUND, FormerPrimaryHistory(NOW, None, False), ("", POSSIBLY, NEVER), id="uptime not read"),

@@ -254,6 +254,8 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
         return "the failed primary was never read"
     if not semi_sync.source_enabled:
         return f"replication is asynchronous: commits after {seen:%H:%M:%S.%f} UTC may be lost"
+    if semi_sync.source_status is None:
+        return "whether the primary waited for replicas is not known"
     if not semi_sync.source_status:
         return "the primary had fallen back to asynchronous replication when it was last seen"
     if _wait_count(failed) < 1 or semi_sync.clients is None:
@@ -283,7 +285,7 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
     elif former.settings is not None and not flushes_each_commit(former):
         state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
     elif only_there:
-        state, proof = LossState.BOUNDED, "only the former primary has these transactions"
+        state, proof = LossState.BOUNDED, "the current primary lacks these transactions of the former one"
     else:
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
     extra = recovery.extra
@@ -389,9 +391,14 @@ def _beyond_bound(
             unknown=str(extra), reason="the record of its acknowledged commits could not be parsed"
         )
     seen, beyond = common(extra, bound), missing(extra, bound)
+    if acknowledged.until_time is None:  # A fence or its binary log gave the bound, which says nothing about semi-sync.
+        reason = "it had committed them before its failover, and clients may have seen them"
+        if beyond:
+            reason = "it has transactions that its failover did not find there, and clients may have seen them"
+        return ExtraTransactions(possibly_acknowledged=str(extra), reason=reason)
     doubt, wrote = _why_bound_ends(acknowledged, history, mysql=isinstance(extra, MysqlGtidSet))
     if not doubt:
-        reason = "it waited for a replica to receive each commit, and no replica received the unacknowledged ones"
+        reason = "it waited for a replica to receive each commit, and the unacknowledged ones were still waiting"
         return ExtraTransactions(str(beyond), str(seen), reason=reason)
     if wrote:
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
