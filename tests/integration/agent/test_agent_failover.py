@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -26,7 +28,7 @@ from tests.support.certificates import Authority
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import executed_gtids, has_applied, hold_rows, is_replicating
+from tests.support.lab.replication import contradict, executed_gtids, has_applied, hold_rows, is_replicating
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite
 
@@ -170,6 +172,94 @@ async def test_the_candidate_gets_what_only_the_files_of_the_dead_primary_have(
             return not (await reports(world.suite))[0][primary.endpoint].gate_closed
 
         await eventually(is_open, within=5)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_a_rescue_outlasts_a_lost_connection_and_a_late_answer(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.suite.set_policy(loss_rule=LossRule.LOSSLESS, rescue_timeout=timedelta(seconds=60))
+        await world.leave_replicas_behind()
+        await insert(world.primary, 1)
+        releases = [await hold_rows(replica) for replica in world.fleet.replicas]
+        world.primary.kill()
+
+        async def executors() -> list[tuple[LabInstance, int]]:
+            waiting = "SELECT id FROM information_schema.processlist WHERE info LIKE 'SELECT %GTID%WAIT%AS done'"
+            waiting += " OR info LIKE 'SELECT %WAIT%GTID%AS done'"
+            return [(replica, row["id"]) for replica in world.fleet.replicas for row in await replica.query(waiting)]
+
+        ((candidate, session),) = await eventually(executors, within=30, message=world.logs)
+        await candidate.execute(f"KILL {session}")
+        candidate.stop()
+        await asyncio.sleep(6)  # The length of the fault: more than one attempt waits.
+        candidate.resume()
+        for release in releases:
+            release()
+
+        failover = await world.failover()
+        rescues = [(step.state, step.error) for step in steps(failover, pb.STEP_KIND_RESCUE)]
+        assert rescues == [(pb.Step.STATE_DONE, "")]
+        assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE)
+        assert (world.successor(failover), await rows(candidate)) == (candidate, [1])
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_a_rescue_after_half_a_transaction_loses_nothing(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        primary, word = world.primary, "slave" if flavor is Flavor.MARIADB else "replica"
+        await primary.execute("CREATE TABLE app.large (id INT PRIMARY KEY, data LONGBLOB)")
+        await world.leave_replicas_behind()
+        for replica in world.fleet.replicas:  # It receives the batch up to its last row.
+            await replica.execute(f"SET GLOBAL {word}_max_allowed_packet = 1048576", "START REPLICA IO_THREAD")
+        sizes = enumerate([100_000] * 20 + [4_000_000])
+        batch = ", ".join(f"({number}, REPEAT('x', {size}))" for number, size in sizes)
+        await primary.execute(f"INSERT INTO app.large VALUES {batch}", timeout_s=60)
+        for number in range(1, 4):
+            await insert(primary, number)
+
+        async def has_stopped_receiving(replica: LabInstance) -> bool:
+            return bool((await replica.query("SHOW REPLICA STATUS"))[0]["Last_IO_Errno"])
+
+        for replica in world.fleet.replicas:
+            await eventually(partial(has_stopped_receiving, replica), within=20)
+            await replica.execute(f"SET GLOBAL {word}_max_allowed_packet = DEFAULT")
+        primary.kill()
+
+        failover = await world.failover()
+        assert await rows(world.successor(failover)) == [1, 2, 3], failover
+        assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE)
+        for replica in world.fleet.replicas:
+            assert await has_applied(replica, await executed_gtids(world.successor(failover)), within=30)
+            assert len(await replica.query("SELECT id FROM app.large")) == 21
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_the_records_of_an_asynchronous_primary_claim_no_wait_for_replicas(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    async with world_of(lab, tmp_path, flavor) as world:
+        await insert(world.primary, 1)
+        await world.leave_replicas_behind()
+        for replica in world.fleet.replicas:
+            await contradict(replica, 2)  # The rescue fails, and the binary log bounds the loss.
+        await insert(world.primary, 2)
+        world.primary.kill()
+        failover = await world.failover()
+        assert failover.loss.state == pb.Loss.STATE_BOUNDED, failover
+
+        await world.primary.shutdown()
+        await world.primary.start()
+
+        async def comparisons() -> list[pb.Recovery]:
+            return [recovery for recovery in await world.suite.node(1).recoveries() if recovery.extra.reason]
+
+        for recovery in await eventually(comparisons, within=60, message=world.logs):
+            assert (recovery.extra.possibly_acknowledged, recovery.extra.never_acknowledged) == (
+                recovery.loss.gtid_set,
+                "",
+            )
+            assert recovery.extra.reason == "it had committed them before its failover, and clients may have seen them"
+            assert "wait" not in recovery.loss.proof
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

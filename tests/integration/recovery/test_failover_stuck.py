@@ -17,9 +17,9 @@ from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
-from tests.support.lab.replication import executed_gtids, has_received_all, hold_rows
+from tests.support.lab.replication import contradict, execute_unlogged, executed_gtids, has_received_all, hold_rows
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows
+from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
 
 Mend = Callable[[], Awaitable[object]]
 PATIENCE = timedelta(seconds=3)
@@ -35,24 +35,17 @@ async def lock(replica: LabInstance, _: Fleet) -> Mend:
     return partial(asyncio.to_thread, await hold_rows(replica))
 
 
-async def contradict(replica: LabInstance, _: Fleet) -> Mend:
+async def fail(replica: LabInstance, _: Fleet) -> Mend:
     """Let the applier fail at row 2; return how that is mended."""
-    await without_log(replica, "INSERT INTO app.writes (id) VALUES (2)")
-    return lambda: without_log(replica, "DELETE FROM app.writes WHERE id = 2")
-
-
-async def without_log(replica: LabInstance, statement: str) -> None:
-    variable = "read_only" if replica.flavor is Flavor.MARIADB else "super_read_only"
-    await replica.execute(
-        f"SET GLOBAL {variable} = OFF", "SET sql_log_bin = 0", statement, f"SET GLOBAL {variable} = ON"
-    )
+    await contradict(replica, 2)
+    return lambda: execute_unlogged(replica, "DELETE FROM app.writes WHERE id = 2")
 
 
 CASES = [
     pytest.param(Flavor.MYSQL, lock, id="mysql waits", marks=pytest.mark.mysql),
-    pytest.param(Flavor.MYSQL, contradict, id="mysql failed", marks=pytest.mark.mysql),
+    pytest.param(Flavor.MYSQL, fail, id="mysql failed", marks=pytest.mark.mysql),
     pytest.param(Flavor.MARIADB, lock, id="mariadb waits", marks=pytest.mark.mariadb),
-    pytest.param(Flavor.MARIADB, contradict, id="mariadb failed", marks=pytest.mark.mariadb),
+    pytest.param(Flavor.MARIADB, fail, id="mariadb failed", marks=pytest.mark.mariadb),
 ]
 
 
@@ -76,8 +69,8 @@ async def test_next_best_is_promoted_and_what_only_the_stuck_one_has_can_be_got_
             await node_state.look()
             p.kill()
             finished = await fail_over(node_state)
-            told = finished, finished.error
-            assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), told
+            outcome = finished.state, finished.successor
+            assert outcome == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), told(finished)
             assert await is_writable(r2)
             assert finished.lost_replicas == (key_of(r1),)
             assert key_of(r1) in node_state.consensus.downtimes
@@ -88,6 +81,35 @@ async def test_next_best_is_promoted_and_what_only_the_stuck_one_has_can_be_got_
             assert freeze is not None
             assert promote is not None
             assert (freeze.remaining_statements, freeze.number < promote.number) == ((), True), "it can acknowledge"
+            await assert_salvaged(finished, r1, mend)
+        finally:
+            node_state.executor.stop()
+
+
+@pytest.mark.parametrize(("flavor", "hinder"), CASES)
+async def test_what_only_the_stuck_replica_has_executed_reaches_the_new_primary(
+    flavor: Flavor, hinder: Callable[[LabInstance, Fleet], Awaitable[Mend]]
+) -> None:
+    async with Lab() as lab:
+        fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+        node_state = await LabWorld.of(fleet)
+        p, r1, r2 = fleet
+        try:
+            await r2.execute("STOP REPLICA IO_THREAD")
+            await insert(p, 1)
+            await eventually(lambda: has(r1, [1]), within=10)
+            mend = await hinder(r1, fleet)
+            before = await executed_gtids(p)
+            await insert(p, 2)
+            await insert(p, 3)
+            await eventually(lambda: has_received_all(r1, p), within=10)
+            await node_state.look()
+            p.kill()
+            finished = await fail_over(node_state)
+            assert (await is_writable(r2), await rows(r2)) == (True, [1]), told(finished)
+            assert (finished.interim, finished.lost_replicas) == (key_of(r1), (key_of(r1),))
+            assert finished.loss is not None
+            assert finished.loss.gtid_set == only_last_two(before, flavor)
             await assert_salvaged(finished, r1, mend)
         finally:
             node_state.executor.stop()

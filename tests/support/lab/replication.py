@@ -87,6 +87,19 @@ async def hold_rows(replica: LabInstance, which: str = "TRUE") -> Callable[[], N
     return holder.close
 
 
+async def contradict(replica: LabInstance, number: int) -> None:
+    """Give a replica a row of `app.writes` without logging it: its applier fails when the source inserts that row."""
+    await execute_unlogged(replica, f"INSERT INTO app.writes (id) VALUES ({number})")
+
+
+async def execute_unlogged(replica: LabInstance, statement: str) -> None:
+    """Change a read-only replica without a trace in its binary log."""
+    variable = "read_only" if replica.flavor is Flavor.MARIADB else "super_read_only"
+    await replica.execute(
+        f"SET GLOBAL {variable} = OFF", "SET sql_log_bin = 0", statement, f"SET GLOBAL {variable} = ON"
+    )
+
+
 async def has_applied(replica: LabInstance, gtids: str, *, within: float) -> bool:
     """Wait on the server until it has applied `gtids`; return whether it has, `within` seconds."""
     function = "WAIT_FOR_EXECUTED_GTID_SET" if replica.flavor is Flavor.MYSQL else "MASTER_GTID_WAIT"

@@ -146,7 +146,7 @@ def test_replica_that_is_never_promoted_feeds_the_successor() -> None:
 
 
 NOT_FED_FROM = [
-    pytest.param({"sql_delay": HOUR}, {}, id="delayed"),
+    pytest.param({"sql_delay": HOUR, "executed": 9}, {}, id="delayed"),
     pytest.param({"executed": 9, "lag": HOUR}, {}, id="needs long"),
     pytest.param({"errant_gtid_set": gtids(2, of=777)}, {}, id="has transactions of its own"),
     pytest.param({"log_bin": False}, {}, id="no binary log"),

@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
+    donation,
     is_outdated,
     why_abandons,
     why_not_reconnect,
@@ -25,9 +26,10 @@ from services.recovery.core.safety.single_writer import Waiver, possible_writers
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import Durability, LossRule
-from services.shared.topology.channel import BinlogPosition, ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.convert import key_to_proto
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import CommitWait, GroupState, MariadbGtidState, WaitCause
 from tests.support.recovery.topologies import (
@@ -278,7 +280,54 @@ def test_last_commit_of_a_stalled_primary(servers: list[Instance], facts: dict[s
 )
 def test_only_the_stated_loss_is_allowed(stated: str | None, objects: bool) -> None:
     loss = None if stated is None else Loss(LossState.BOUNDED, stated)
-    assert bool(why_abandons(situation(replica("b", 110)), replica("a"), loss)) is objects
+    assert bool(why_abandons(situation(replica("b", 110, executed=100)), replica("a"), loss)) is objects
+
+
+def test_no_stated_loss_covers_what_a_replica_has_executed_and_can_hand_over() -> None:
+    failed_applier = situation(replica("b", 110, executed=105, sql_errno=1062, sql_state=ThreadState.OFF))
+    stated = Loss(LossState.BOUNDED, MORE)
+    assert why_abandons(failed_applier, replica("a"), stated) == f"b:3306 has {uuid(1)}:101-105, which a:3306 lacks"
+    assert not why_abandons(failed_applier, replica("a", 105), stated)
+
+
+def earlier(kind: StepKind, server: InstanceKey, state: StepState, source: InstanceKey | None = None) -> dict[str, Any]:
+    return {"steps": (Step(1, kind, server, source=source, state=state),)}
+
+
+BANNED = {"promotion_rule": PromotionRule.MUST_NOT}
+ERRANT = {"executed_gtid_set": f"{gtids(105)},{replica('b').server_uuid}:1"}
+FILTERS = ChannelSettings(filters=ReplicationFilters(do_databases=("shop",)))
+DONORS: dict[str, tuple[dict[str, Any], dict[str, Any], dict[str, Any], bool]] = {
+    "delayed": ({"sql_delay": timedelta(hours=1)}, {}, {}, True),
+    "never promoted": (BANNED, {}, {}, True),
+    "errant": (ERRANT, {}, {}, True),
+    "errant, never promoted": (ERRANT | BANNED, {}, {}, False),
+    "reported as errant, never promoted": ({"errant_gtid_set": gtids(1, of=777), **BANNED}, {}, {}, False),
+    "not ahead": ({"executed_gtid_set": gtids(100)}, {}, {}, False),
+    "position unknown": ({"executed_gtid_set": "…"}, {}, {}, False),
+    "silent": ({"reading": UNREADABLE}, {}, {}, False),
+    "another source": ({"source": key("c")}, {}, {}, False),
+    "without GTID": ({"gtid_positioning": False}, {}, {}, False),
+    "filters": ({"settings": FILTERS}, {}, {}, False),
+    "logs no replicated changes": ({"log_replica_updates": False}, {}, {}, False),
+    "has purged them": ({"purged_gtid_set": gtids(101)}, {}, {}, False),
+    "in maintenance": ({}, {}, HANDS_OFF, False),
+    "could not be promoted": ({}, {}, earlier(StepKind.PROMOTE, B, StepState.FAILED), False),
+    "its promotion never began": ({}, {}, earlier(StepKind.PROMOTE, B, StepState.SKIPPED), True),
+    "candidate's position unknown": ({}, {"executed_gtid_set": "…"}, {}, False),
+    "candidate without a channel": ({}, {"channels": ()}, {}, False),
+    "candidate was passed over": ({}, {}, {"passed_over": {A}}, False),
+    "catch-up failed": ({}, {}, earlier(StepKind.CATCH_UP, A, StepState.FAILED, B), False),
+    "catch-up announced": ({}, {}, earlier(StepKind.CATCH_UP, A, StepState.RUNNING, B), True),
+    "catch-up skipped": ({}, {}, earlier(StepKind.CATCH_UP, A, StepState.SKIPPED, B), True),
+    "catch-up from the primary failed": ({}, {}, earlier(StepKind.CATCH_UP, A, StepState.FAILED, P), True),
+}
+
+
+@pytest.mark.parametrize(("donor", "candidate", "facts", "hands_over"), DONORS.values(), ids=DONORS)
+def test_donor(donor: dict[str, Any], candidate: dict[str, Any], facts: dict[str, Any], hands_over: bool) -> None:
+    fleet = situation(replica("b", 110, executed=105, **donor), **facts)
+    assert str(donation(fleet, replica("a", **candidate), B) or "") == (f"{uuid(1)}:101-105" if hands_over else "")
 
 
 def at(name: str, read: int | None, applied: int = 4) -> Instance:

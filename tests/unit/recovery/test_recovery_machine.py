@@ -459,7 +459,7 @@ def test_replica_that_nobody_wants_as_primary_feeds_the_successor_if_it_can(stuc
         fleet.stuck.add(key("a"))
     finished = run(fleet)
     assert fleet.writable() == ["b"]
-    assert fleet.servers[key("b")].executed_gtid_set == gtids(90 if stuck else 110)
+    assert fleet.servers[key("b")].executed_gtid_set == gtids(105 if stuck else 110)
     assert finished.lost_replicas == ((key("a"),) if stuck else ())
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
@@ -13,6 +14,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepK
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.registry.policy import LossRule
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
@@ -133,3 +135,43 @@ def test_whoever_is_chosen_instead_may_be_stuck_as_well() -> None:
     fleet.stuck.add(key("c"))
     finished = run(fleet)
     assert (finished.successor, finished.lost_replicas) == (key("b"), (key("a"), key("c")))
+
+
+def fleet_with_donor(**facts: Any) -> FakeFleet:
+    """Return a fleet whose `a` has executed five transactions that no other replica has, and received five more."""
+    fleet = FakeFleet(primary(), replica("a", 110, executed=105, **facts), replica("b", 90), replica("c", 100))
+    fleet.stuck.add(key("a"))
+    fleet.dead.add(P)
+    return fleet
+
+
+@pytest.mark.parametrize("commands", [1000, *range(1, 9)])
+@pytest.mark.parametrize(
+    "facts",
+    [
+        pytest.param({}, id="blocked"),
+        pytest.param({"sql_errno": 1062, "sql_state": ThreadState.OFF}, id="failed"),
+        pytest.param({"sql_delay": timedelta(hours=1)}, id="delayed"),
+    ],
+)
+def test_what_it_has_executed_is_fetched_and_only_its_relay_log_is_lost(facts: dict[str, Any], commands: int) -> None:
+    fleet = fleet_with_donor(**facts)
+    finished = run(fleet, commands=commands)
+    assert (fleet.writable(), fleet.servers[key("c")].executed_gtid_set) == (["c"], f"{uuid(1)}:1-105"), finished.error
+    assert told(finished, "c").received_gtid_set == f"{uuid(1)}:1-100", "the target of its drain"
+    assert finished.loss is not None
+    assert (finished.loss.gtid_set, finished.lost_replicas) == (f"{uuid(1)}:106-110", (key("a"),))
+
+
+def test_donor_that_cannot_be_a_source_blocks_no_failover() -> None:
+    unlogged, refused = fleet_with_donor(log_replica_updates=False), fleet_with_donor()
+    refused.refuse_repoint.add(key("c"))
+    for fleet in (unlogged, refused):
+        loss = run(fleet).loss
+        assert (fleet.writable(), loss and loss.gtid_set) == (["c"], ONLY_STUCK)
+
+
+def test_killed_applier_is_no_failure() -> None:
+    fleet = fleet_with_donor(sql_errno=1756, sql_state=ThreadState.OFF)
+    fleet.stuck.clear()
+    assert run(fleet).successor == key("a")

@@ -9,6 +9,9 @@ only this replica received, the candidate catches up from it first. It is not us
 time to apply its relay log (unless a loss is worse than the delay), has errant transactions, or has replication
 filters.
 
+A replica that cannot or may not apply its relay log can still have executed more than all others received. It is then a
+donor: the candidate fetches what is in its binary log, and only the rest of its relay log is lost.
+
 Policy can veto the promotion of the chosen replica because of its location, lag, unapplied changes or expected loss.
 """
 
@@ -29,8 +32,9 @@ from services.recovery.core.candidates.ranking import (
 )
 from services.recovery.core.model.plan import Loss, LossState, Refusal
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import Held, applied_all, lag_at_failure, missing, union
+from services.recovery.core.positions import Held, applied_all, lag_at_failure, missing, received, union
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -259,6 +263,26 @@ def promotion_choice(search: Search, replacement: ReplacementCandidate | None) -
             successor, successor, choice, sources, lost, f"{reason}; received all transactions of {most.key}"
         )
     return PromotionChoice(successor, most, choice, sources, lost, f"{reason}; catches up from {most.key}")
+
+
+def with_donor(promotion: PromotionChoice, donor: Instance, donated: GtidSet) -> PromotionChoice:
+    """Return the result for every replica if the candidate catches up with what another replica has executed."""
+    successor, field = promotion.successor, promotion.choice.field
+    held = field.holdings[successor.key]
+    assert held.everything is not None
+    caught_up = replace(held, everything=union(held.everything, donated))
+    field = replace(field, holdings={**field.holdings, successor.key: caught_up})
+    others = [replica for replica in promotion.choice.ordered if replica.key != successor.key]
+    lost = {replica.key: why for replica in others if (why := why_lost(replica, successor, field))}
+    sources = {replica.key: successor.key for replica in others if replica.key not in lost}
+    reason = f"is the best of the replicas that may be promoted; catches up with what {donor.key} has executed"
+    choice = promotion.choice.succeeded(successor, lost, field)
+    own = str(received(successor, field.failed.key))  # It applies this much before it catches up.
+    listed = tuple(
+        replace(entry, received_gtid_set=own) if entry.instance == successor.key else entry
+        for entry in choice.candidates
+    )
+    return PromotionChoice(successor, donor, replace(choice, candidates=listed), sources, lost, reason)
 
 
 def _has_all_of(successor: Instance, most: Instance, field: Field) -> bool:

@@ -55,6 +55,9 @@ LAST_RESORT: Final = frozenset(
 """Refusals that only protect the other replicas: a primary without replicas is better than no primary."""
 IF_WANTED: Final = frozenset({Refusal.MULTI_SOURCE})
 """Refusals that only an operator can override, if no other replica is left: replication from other sources stops."""
+_APPLIER_KILLED: Final = 1756
+"""MySQL leaves this error on a parallel applier that was killed, as a failover does to one that waits for the rest of a
+transaction. The transaction is rolled back, so the applier is merely stopped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +227,7 @@ def needs_long_to_apply(replica: Instance, source: InstanceKey, policy: Planning
 
 def _applier_failed(replica: Instance, source: InstanceKey) -> str:
     channel = channel_from(replica, source)
-    if channel is None or not channel.sql_errno or channel.sql_state is ThreadState.ON:
+    if channel is None or channel.sql_errno in (0, _APPLIER_KILLED) or channel.sql_state is ThreadState.ON:
         return ""
     return f"its applier stopped with error {channel.sql_errno}"
 

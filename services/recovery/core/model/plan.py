@@ -175,3 +175,8 @@ class Plan:
     refusal_reason: str = ""
     interim: InstanceKey | None = None
     expected_outage: timedelta | None = None
+
+    @property
+    def drained(self) -> InstanceKey | None:
+        """The replica that applies its relay log first: the catch-up source, unless that is lost and only a donor."""
+        return self.chosen if self.interim in (None, *self.lost_replicas) else self.interim

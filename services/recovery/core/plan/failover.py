@@ -25,6 +25,7 @@ from services.recovery.core.candidates.promotion_choice import (
     own_veto,
     promotion_choice,
     veto,
+    with_donor,
 )
 from services.recovery.core.candidates.ranking import IF_WANTED, Choice, choose_candidate, ranked, why_banned
 from services.recovery.core.model.plan import (
@@ -39,8 +40,8 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import applied_all, by_position, has_own_transactions
 from services.recovery.core.safety.loss import expected_loss, has_every_copy
-from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
-from services.recovery.core.situation import Situation, dead_between, descendants_below, read_from
+from services.recovery.core.safety.no_avoidable_loss import abandoned, donation, why_wait_for_replicas
+from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of, read_from
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -183,6 +184,7 @@ def _to_target(situation: Situation, search: Search, target: InstanceKey) -> Pla
 
 def promotion(situation: Situation, promotion_choice: PromotionChoice) -> Plan:
     """Return the plan that promotes the chosen candidate, unless a veto forbids it."""
+    promotion_choice = _with_best_donor(situation, promotion_choice)
     field = promotion_choice.choice.field
     loss = expected_loss(situation, promotion_choice.successor, field.holdings if field.by_gtid else None)
     read_from = promotion_choice.read_from(situation.failed)
@@ -200,6 +202,23 @@ def promotion(situation: Situation, promotion_choice: PromotionChoice) -> Plan:
         followers=tuple(sorted(promotion_choice.sources)),
         interim=promotion_choice.interim.key if promotion_choice.interim is not None else None,
     )
+
+
+def _with_best_donor(situation: Situation, choice: PromotionChoice) -> PromotionChoice:
+    """Return a choice whose candidate also gets what a replica has executed beyond the most advanced usable one."""
+    holding = choice.choice.field.holdings.get(choice.successor.key)
+    if holding is None or holding.everything is None:
+        return choice
+    caught_up = replace(choice.successor, executed_gtid_set=str(holding.everything))
+    donations = {
+        replica.key: donated
+        for replica in choice.choice.ordered
+        if (donated := donation(situation, caught_up, replica.key))
+    }
+    if not donations:
+        return choice
+    donor = max(donations, key=lambda key: donations[key].count())
+    return with_donor(choice, instance_of(situation.snapshot, donor), donations[donor])
 
 
 def _veto(situation: Situation, successor: Instance, read_from: InstanceKey, loss: Loss) -> Veto | None:

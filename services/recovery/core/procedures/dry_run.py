@@ -89,7 +89,7 @@ def plan(
     if run.rescue is not None:
         proof = f"none if the agent of {situation.failed} can read its binary log, which this plan assumes"
         decision = replace(decision, loss=Loss(LossState.UNKNOWN, proof=proof))
-    first = decision.interim or decision.chosen
+    first = decision.drained
     promotes = first is not None and run.is_done(StepKind.PROMOTE)
     estimate = time_until_writes(steps, instance_of(snapshot, first), situation.failed) if first and promotes else None
     return replace(decision, steps=steps, expected_outage=estimate)

@@ -147,8 +147,8 @@ def _plan_ignoring_loss(run: Run, setbacks: Setbacks) -> Plan:
 def _rescue(run: Run, setbacks: Setbacks) -> Procedure[None]:
     """Let the most advanced candidate fetch what only the files of the ended primary have. A failure blocks nothing."""
     failed = run.recovery.failed
-    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, setbacks)).chosen:
-        replica = run.server(plan.interim or plan.chosen)
+    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, setbacks)).drained:
+        replica = run.server(plan.drained)
         source = read_from(replica, failed)
         has = received(replica, source)
         if replica.key in setbacks.rescued or has is None or why_cannot_fetch(replica, source):
@@ -185,9 +185,9 @@ def _end_rescues(run: Run, setbacks: Setbacks) -> Procedure[None]:
 def _fetch_from_old_primary(run: Run, setbacks: Setbacks) -> Procedure[None]:
     """Let the most advanced candidate receive what only the fenced primary has."""
     situation, plan = _situation(run, setbacks), _plan_ignoring_loss(run, setbacks)
-    if plan.chosen is None:
+    if plan.drained is None:
         return
-    replica = run.server(plan.interim or plan.chosen)
+    replica = run.server(plan.drained)
     wanted, has = situation.fenced, received(replica, situation.failed)
     if wanted is None or has is None or type(has) is not type(wanted) or not missing(wanted, has):
         return
@@ -220,7 +220,9 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
 
     if successor.sources and not run.was_promoted(successor):
         # The most advanced replica applies its relay log. A preferred one then fetches the rest from it.
-        first = run.server(interim) if interim else successor
+        # From a donor, whose relay log is lost, the candidate fetches what that has executed.
+        donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
+        first = run.server(interim) if interim and not donor else successor
         fetch = catch_up_step(successor, run.recovery.source_before(successor.key), interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
@@ -235,7 +237,8 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
         if isinstance(drained, ApplierResult) and drained.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
             run.update(promotion_position=drained.promotion_position)
-        if fetch is not None and not (yield from execute(fetch)).done:
+        target = donor.executed_gtid_set if donor else ""
+        if fetch is not None and not (yield from execute(fetch, target=target)).done:
             setbacks.passed_over.add(successor.key)
             return None
 
