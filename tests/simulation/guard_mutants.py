@@ -22,8 +22,14 @@ _PYTEST: Final = [
     "-x", "--noconftest", "--disable-plugin-autoload", "--assert=plain", "--tb=no", "-c", os.devnull,
     "--rootdir=.", "-p", "no:cacheprovider", "tests/unit/recovery/test_recovery_guards.py",
 ]  # fmt: skip
-_EQUIVALENT: Final = ("`not lacking` is False", "without `has`", "without `not without(executed(donor) or has, has)`")
-"""Mutations that change no result: of shortcuts for speed, and of a check for the type checker."""
+_EQUIVALENT: Final = (
+    "`not lacking` is False",
+    "`has is None or not without(executed(donor) or has, has)` is False",
+    "without `not without(executed(donor) or has, has)`",
+    "without `has is None`",
+    "without `has`",
+)
+"""Mutations that change no result: of shortcuts for speed, and of checks for the type checker."""
 
 
 def mutations(tree: ast.Module) -> Iterator[str]:
