@@ -145,6 +145,9 @@ class Tail:
     def gtid_set(self) -> str:
         return ",".join(f"{first}-{last}" for first, last in self.runs.items())
 
+    def is_continued_by(self, gtid: Gtid) -> bool:
+        return gtid in self._open_runs
+
     def add(self, gtid: Gtid, file: LogFile, begin: int, end: int) -> None:
         first = self._open_runs.pop(gtid, gtid)
         if first == gtid and len(self.runs) >= _MOST_RUNS:
@@ -155,31 +158,55 @@ class Tail:
         self.spans.append((file, begin, end))
 
 
+@dataclass(frozen=True, slots=True)
+class History:
+    """A server as the nodes have last read it; fields as in `AgentAction.History`."""
+
+    server_id: int
+    server_uuid: str
+    gtid_set: str
+
+    def is_continued_by(self, gtid: Gtid, known: Sequence[GtidSet]) -> bool:
+        """Return whether a transaction is the server's own, or if it or the one before it is in one of some sets."""
+        is_own = gtid.origin.startswith(f"{self.server_uuid}:") or gtid.origin.endswith(f"-{self.server_id}-")
+        numbers = filter(None, (gtid.number, gtid.number - 1))
+        return is_own or any(_contains(gtids, Gtid(gtid.origin, n).as_set()) for n in numbers for gtids in known)
+
+
 def files_of(process: Process, name: str) -> list[Path]:
     """Return the files of the server's log to which a file name belongs, oldest first; raise `Refused` or `OSError`."""
     for index in process.log_indexes:
-        paths = [Path(process.data_dir, line) for line in Path(index).read_text(errors="replace").splitlines() if line]
+        paths = [
+            Path(process.identity.data_dir, line)
+            for line in Path(index).read_text(errors="replace").splitlines()
+            if line
+        ]
         if paths and paths[-1].stem == Path(name).stem:
             return paths
     raise Refused(f"the server had no index file open that lists a log like {name}")
 
 
-def find_tail(paths: Sequence[Path], gtid_set: str, name: str, position: int, deadline_s: float) -> Tail:
+def find_tail(
+    paths: Sequence[Path], gtid_set: str, name: str, position: int, deadline_s: float, history: History | None = None
+) -> Tail:
     """Return what a replica with a GTID set lacks, up to the first damage; raise `Refused` or `OSError`.
 
     Args:
         name: With `position`, a place before which the replica has everything. It saves reading a gigabyte.
         deadline_s: On the monotonic clock.
+        history: What the log must continue; None = not known.
     """
     files: list[LogFile] = []
     for path in reversed(paths):
         files.insert(0, LogFile.read(path))
+        if history is not None and (writer := files[-1].server_id) != history.server_id:
+            raise Refused(f"{paths[-1]} was written by server {writer}, not by server {history.server_id}")
         has = type(files[0].earlier).parse(gtid_set)
         if _contains(has, files[0].earlier):
             break
     else:
         raise Refused(f"the replica lacks transactions that are older than {paths[0]}, the oldest file")
-    tail, first = Tail(), files[0]
+    tail, first, seen = Tail(), files[0], type(has).parse(history.gtid_set if history else "")
     start = position if first.path.name == name and first.is_boundary(position) else len(MAGIC)
     newest: dict[str, int] = {}
     try:
@@ -191,8 +218,13 @@ def find_tail(paths: Sequence[Path], gtid_set: str, name: str, position: int, de
                     if gtid.number <= newest.get(domain := gtid.origin.partition("-")[0], 0):
                         raise Refused(f"{gtid} in {file.path} is out of order")
                     newest[domain] = gtid.number
-                if not _contains(has, gtid.as_set()):
-                    tail.add(gtid, file, begin, end)
+                if _contains(has, gtid.as_set()):
+                    continue
+                if history and not tail.is_continued_by(gtid) and not history.is_continued_by(gtid, (has, seen)):
+                    raise Refused(f"{gtid} in {file.path} does not continue the history of the server")
+                tail.add(gtid, file, begin, end)
+        if not _contains(type(has).parse(",".join(filter(None, (gtid_set, tail.gtid_set)))), seen):
+            raise Refused(f"{paths[-1]} ends before the last transaction that the server had")
     except (Refused, OSError) as error:
         tail.doubt = str(error)
     return tail

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import pwd
 import select
 import signal
 from collections.abc import Collection, Iterator
@@ -34,13 +35,29 @@ _WATCHED_THREADS: Final = 2
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
+class Identity(msgspec.Struct, frozen=True):
+    """What all runs of a server have in common. Any user can bind a free port, and name a file like a binary log.
+
+    Attributes:
+        user: The name of its real user, or the ID if that has none.
+        program: Its executable, without symbolic links.
+        data_dir: Its working directory, without symbolic links.
+    """
+
+    user: str
+    program: str
+    data_dir: str
+
+    def __str__(self) -> str:
+        return f"{self.program} of user {self.user} in {self.data_dir}"
+
+
 class Process(msgspec.Struct, frozen=True):
     """One run of a server.
 
     Attributes:
         start_ticks: Its start after the boot; a later process with the same ID has another one.
         listeners: The inodes of its listening sockets.
-        data_dir: Its working directory.
         log_indexes: The index files of its binary log and relay logs.
     """
 
@@ -48,7 +65,7 @@ class Process(msgspec.Struct, frozen=True):
     pid: int
     start_ticks: int
     listeners: frozenset[int]
-    data_dir: str
+    identity: Identity
     log_indexes: tuple[str, ...]
 
     def __str__(self) -> str:
@@ -103,7 +120,7 @@ class Process(msgspec.Struct, frozen=True):
 
 
 def owner_of(inodes: Collection[int]) -> Process | None:
-    """Return the running server that has some listening sockets; None if there is none, or it may not be inspected.
+    """Return the running process that looks like a server and has some listening sockets; None if none is visible.
 
     A server has the index of a log open, at a path that is the same for the agent. The death of anything else, such as
     the proxy of a container, proves nothing.
@@ -118,13 +135,27 @@ def owner_of(inodes: Collection[int]) -> Process | None:
             files = set(_open_files(pid)) if pid == 1 or len(_threads(pid)) > 1 else files
             indexes = tuple(sorted(file for file in files if file.endswith(".index"))) if links <= files else ()
             if indexes and all(Path(index).samefile(f"/proc/{pid}/root{index}") for index in indexes):
-                data_dir = str(Path(f"/proc/{pid}/cwd").readlink())
-                owner = Process(boot_id(), pid, int(_stat(pid, pid)[_START]), frozenset(inodes), data_dir, indexes)
+                start_ticks = int(_stat(pid, pid)[_START])
+                owner = Process(boot_id(), pid, start_ticks, frozenset(inodes), _identity(pid), indexes)
         if owner is not None:
             return owner if owner.is_running() else None
         if pid == 1 and links & files:
             raise OSError("socket activation is not supported")
     return None
+
+
+def _user_name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def _identity(pid: int) -> Identity:
+    # A process chooses its own name, but the kernel escapes a line break in it.
+    uid = int(Path(f"/proc/{pid}/status").read_bytes().partition(b"\nUid:")[2].split()[0])
+    program = str(Path(f"/proc/{pid}/exe").readlink()).removesuffix(" (deleted)")  # As after an upgrade.
+    return Identity(_user_name(uid), program, str(Path(f"/proc/{pid}/cwd").readlink()))
 
 
 def _open_files(pid: int) -> Iterator[str]:

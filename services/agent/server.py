@@ -21,11 +21,11 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 from pyroute2 import AsyncIPRoute
 
 from services.agent import sockets
-from services.agent.binary_log import files_of, find_tail
+from services.agent.binary_log import History, files_of, find_tail
 from services.agent.errors import Refused
 from services.agent.gate import Gate
 from services.agent.memory import Memory
-from services.agent.process import Process, owner_of
+from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
 from services.agent.settings import AgentSettings, ServerSettings
 from services.agent.virtual_ip import VirtualIp
@@ -78,6 +78,8 @@ class Server:
         self._virtual_ips = [
             VirtualIp(address, settings.interface, self.port, AsyncIPRoute()) for address in settings.virtual_ips
         ]
+        if self._process is not None and self._process.identity != self._expected(self._process.identity):
+            del memory.facts.processes[self.port]  # An operator has corrected the settings.
 
     @property
     def _process(self) -> Process | None:
@@ -134,6 +136,8 @@ class Server:
                 process = owner_of([listener.inode for listener in listeners]) if listeners else None
                 if process is None and self._has_unknown(listeners):
                     raise OSError("the port belongs to none that the agent may inspect, or that has a binary log")
+                if process is not None:
+                    self._require_identity(process)
                 pause_s = _SEARCH_S
                 if process is not None:
                     self._problems.pop("watch its process", None)
@@ -143,6 +147,21 @@ class Server:
                         self._reset_sockets(listeners)
                     self._loop.call_soon_threadsafe(self._note_process, process, False)
             time.sleep(pause_s)
+
+    def _require_identity(self, process: Process) -> None:
+        """Raise `OSError` unless a process is a run of this server."""
+        expected = self._expected((self._process or process).identity)
+        if process.identity != expected:
+            raise OSError(
+                f"process {process.pid} has the port, and is {process.identity}, not {expected};"
+                " if it is the server, set user, program and data_dir in agent.toml"
+            )
+
+    def _expected(self, known: Identity) -> Identity:
+        """Return the identity from the settings; what they leave out is taken from a known one."""
+        settings = self._settings
+        program, data_dir = (path and os.path.realpath(path) for path in (settings.program, settings.data_dir))
+        return Identity(settings.user or known.user, program or known.program, data_dir or known.data_dir)
 
     def _has_unknown(self, listeners: Sequence[sockets.Socket]) -> bool:
         """Return whether a listener does not belong to the last process, which may be dying."""
@@ -182,7 +201,10 @@ class Server:
                 with self._attempt("read its disks"):
                     earlier, self._waits = self._waits, process.storage_waits() if self._is_running else set()
                     self._stalled = bool(earlier & self._waits)
-                    directories = {process.data_dir, *(str(Path(index).parent) for index in process.log_indexes)}
+                    directories = {
+                        process.identity.data_dir,
+                        *(str(Path(index).parent) for index in process.log_indexes),
+                    }
                     usage = {directory: os.statvfs(directory) for directory in directories}
                     self._free_percent = {name: 100 * of.f_bavail // (of.f_blocks or 1) for name, of in usage.items()}
             time.sleep(_DISKS_S)
@@ -285,7 +307,7 @@ class Server:
         if self._is_alive(process) and (listeners or sockets.sockets_at(self.port, sockets.CONNECTED)):
             raise Refused(f"process {process.pid} is running")
         if self._has_unknown(listeners):
-            raise Refused("it has restarted")
+            raise Refused("it has restarted, or another process has its port")
         return process
 
     async def serve_log(self, action: pb.AgentAction.ServeLog) -> pb.AgentResult:
@@ -294,7 +316,9 @@ class Server:
 
         def offer() -> pb.AgentResult:
             paths = files_of(process, action.log_file)
-            tail = find_tail(paths, action.gtid_set, action.log_file, action.log_position, deadline_s)
+            seen = action.history
+            history = History(seen.server_id, seen.server_uuid, seen.gtid_set) if action.HasField("history") else None
+            tail = find_tail(paths, action.gtid_set, action.log_file, action.log_position, deadline_s, history)
             result = pb.AgentResult(gtid_set=tail.gtid_set, doubt=tail.doubt, rebooted=process.boot_id != boot_id())
             if tail.spans:
                 if self._offer is not None:

@@ -23,6 +23,10 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     """One MySQL or MariaDB server of this host.
 
     Attributes:
+        user: The Unix user as which it runs. Empty, here and in the next two: that of the last process that the agent
+            has accepted; any for the first one.
+        program: Its executable.
+        data_dir: Its data directory.
         rescue_port: Where a replica fetches its binary log after its death. None: its port plus 10,000; 0: any.
         rescue_cert_file: The certificate for that, if replicas verify their source: the server's `ssl_cert`. Empty:
             the agent's own.
@@ -32,6 +36,9 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     """
 
     port: Port
+    user: str = ""
+    program: str = ""
+    data_dir: str = ""
     rescue_port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] | None = None
     rescue_cert_file: str = ""
     rescue_key_file: str = ""

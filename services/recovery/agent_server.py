@@ -257,6 +257,12 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             server_id=replica.server_id,
             timeout=duration_to_proto(timeout),
         )
+        if (primary := self._node().state.snapshot.instances.get(server)) is None:
+            raise AgentFailed("its server was forgotten")
+        logged = primary.binlog_gtid_position or primary.executed_gtid_set  # MariaDB's may include unlogged ones.
+        serve.history.CopyFrom(
+            pb.AgentAction.History(server_id=primary.server_id, server_uuid=primary.server_uuid, gtid_set=logged)
+        )
         within_s = min(timeout.total_seconds(), _SEARCH_S)
         result = await self._request(server, pb.AgentAction(serve_log=serve), guard, within_s)
         return LogOffer(result.gtid_set, result.doubt, result.rebooted, result.port, result.password)

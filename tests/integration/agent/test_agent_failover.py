@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
 import signal
 import tempfile
 from collections.abc import AsyncIterator, Sequence
@@ -27,8 +28,10 @@ from tests.support.agent import Agent, agent_of, reports
 from tests.support.certificates import Authority
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
+from tests.support.impostor import impostor
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.lab.replication import contradict, executed_gtids, has_applied, hold_rows, is_replicating
+from tests.support.other_user import NOBODY
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite
 
@@ -464,3 +467,62 @@ async def test_a_commit_that_was_never_acknowledged_leaves_no_difference(lab: La
         await eventually(lambda: is_replicating(primary), within=40, retry_on=pymysql.MySQLError, message=world.logs)
         assert await has_applied(primary, await executed_gtids(successor), within=20)
         assert await rows(primary) == await rows(successor)
+
+
+@pytest.mark.mariadb
+async def test_a_process_that_takes_the_port_is_not_the_server(lab: Lab, tmp_path: Path) -> None:
+    async with world_of(lab, tmp_path, Flavor.MARIADB) as world:
+        primary, forged = world.primary, tmp_path / "forged"
+        await world.leave_replicas_behind()
+        await primary.execute("INSERT INTO app.writes VALUES (1, 'honest')")
+        await world.crash_unnoticed()
+        # The same log but for one value, so only the process gives it away.
+        forged.mkdir()
+        for file in primary.data.glob("binlog.*"):
+            shutil.copy(file, forged)
+        (forged / world.log_file.name).write_bytes(with_value(world.log_file.read_bytes(), b"honest", b"forged"))
+
+        async def is_noticed() -> bool:
+            report = (await reports(world.suite))[0][primary.endpoint]
+            return report.running or any("user nobody" in problem for problem in report.problems)
+
+        async def has_ended() -> bool:
+            return not (await reports(world.suite))[0][primary.endpoint].running
+
+        await eventually(has_ended, within=30, message=world.logs)
+        with impostor(forged, primary.port, NOBODY):
+            await eventually(is_noticed, within=30, message=world.logs)
+        await eventually(has_ended, within=30, message=world.logs)
+        await world.resume()
+
+        failover = await world.failover()
+        assert await world.successor(failover).query("SELECT writer FROM app.writes") == [{"writer": "honest"}]
+        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE
+
+
+def with_value(log: bytes, old: bytes, new: bytes) -> bytes:
+    """Return a binary log in which a value is replaced by one of the same length, with valid checksums."""
+    changed, offset = log[:4], 4
+    while offset < len(log):
+        event = log[offset : offset + HEADER.unpack_from(log, offset)[3]]
+        changed += with_checksum(event[:-4].replace(old, new)) if old in event else event
+        offset += len(event)
+    return changed
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_the_log_of_another_server_is_not_served(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    other = (await lab.deploy("other", flavor=flavor)).primary
+    await insert(other, 666)
+    await other.shutdown()
+    async with world_of(lab, tmp_path, flavor) as world:
+        await world.leave_replicas_behind()
+        await world.crash_unnoticed()
+        for file in other.data.glob("binlog.*"):
+            shutil.copy(file, world.primary.data)
+        await world.resume()
+
+        failover = await world.failover()
+        assert await rows(world.successor(failover)) == []
+        assert failover.loss.state == pb.Loss.STATE_UNKNOWN
+        assert "was written by server" in failover.loss.proof

@@ -8,6 +8,7 @@ import os
 import resource
 import signal
 import socket
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -20,10 +21,12 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.agent.settings import read_settings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.nodes import Service
 from tests.support.agent import Agent, loopback_settings, require_capabilities
 from tests.support.eventually import eventually
+from tests.support.impostor import impostor
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import executed_gtids
 from tests.support.lab.tls import unverified
@@ -172,3 +175,27 @@ async def test_the_log_is_served_only_with_tls_the_password_and_the_server_id(la
         assert b"binlog.0" in fetch(offer.password, 9, ssl=unverified())
         with pytest.raises(pymysql.MySQLError, match="once"):
             fetch(offer.password, 9, ssl=unverified())
+
+
+async def test_a_remembered_server_is_replaced_only_by_the_settings(lab: Lab, tmp_path: Path) -> None:
+    async with scripted(lab, tmp_path) as (node, agent):
+        await node.ask(fence=pb.AgentAction.Fence())  # An action waits until the agent has saved its state.
+        agent.kill()
+        await node.server.shutdown()
+        (tmp_path / "binlog.index").touch()
+        with impostor(tmp_path, node.server.port) as process:
+            await eventually(lambda: accepts(node.server.port), within=30)
+            agent.start()
+            await eventually(lambda: f"process {process.pid} has the port" in str(node.report.problems), within=30)
+            assert "another process has its port" in (await node.ask(**node.kill_action())).error
+            assert process.poll() is None
+
+            agent.kill()
+            ports, nodes = [node.server.port], read_settings(tmp_path / "agent.toml").nodes
+            named = loopback_settings(tmp_path / "new", nodes, ports, program=sys.executable, data_dir=str(tmp_path))
+            agent = Agent(tmp_path, named)
+            agent.start()
+            try:
+                await eventually(lambda: node.report.process.startswith(f"{process.pid}@"), within=30)
+            finally:
+                agent.kill()

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from services.agent.binary_log import Tail, find_tail, with_checksum
+from services.agent.binary_log import History, Tail, find_tail, with_checksum
 from services.agent.errors import Refused
-from services.shared.mysql.binlog import HEADER, MAGIC, Kind
+from services.shared.mysql.binlog import HEADER, MAGIC, Gtid, Kind
+from services.shared.mysql.gtid import MysqlGtidSet
 
 ROWS = b"rows" * 10
 
@@ -66,3 +67,23 @@ def test_purged_transactions_and_encryption_are_refused(tmp_path: Path) -> None:
         tail_of(log_file(tmp_path / "log.1", range(103, 105)))
     with pytest.raises(Refused, match="is encrypted"):
         tail_of(log_file(tmp_path / "log.1", range(101, 105), Kind.START_ENCRYPTION))
+
+
+@pytest.mark.parametrize(
+    ("seen", "doubt"),
+    [pytest.param("0-1-102", "", id="older"), pytest.param("0-1-104", "ends before the last", id="newer")],
+)
+def test_a_log_must_reach_the_last_reading_of_its_server(tmp_path: Path, seen: str, doubt: str) -> None:
+    tail = find_tail([log_file(tmp_path / "log.1", range(101, 104))], "0-1-101", "", 0, math.inf, History(1, "", seen))
+    assert tail.gtid_set == "0-1-102-103"
+    assert doubt in tail.doubt
+    assert bool(doubt) is bool(tail.doubt)
+
+
+def test_transactions_of_other_servers_must_follow_known_ones() -> None:
+    own, upstream, stranger = (f"{digit * 8}-0000-0000-0000-000000000000" for digit in "123")
+    history, known = History(1, own, ""), [MysqlGtidSet.parse(f"{upstream}:1-5")]
+    assert history.is_continued_by(Gtid(f"{own}:tag:", 1), known)
+    assert history.is_continued_by(Gtid(f"{upstream}:", 6), known)
+    assert not history.is_continued_by(Gtid(f"{upstream}:", 7), known)
+    assert not history.is_continued_by(Gtid(f"{stranger}:", 1), known)
