@@ -8,7 +8,9 @@ from collections.abc import Sequence
 import grpc
 from primacy.recovery.v1 import recovery_pb2
 
+from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
+from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, LabInstance
 from tests.support.suite import Suite, SuiteNode
@@ -93,3 +95,28 @@ async def assert_conditions(node: SuiteNode, reasons: set[str], *, within: float
         return bool(clusters)
 
     await eventually(reached, within=within, retry_on=grpc.aio.AioRpcError)
+
+
+async def assert_stays_outside_its_group(suite: Suite, member: LabInstance) -> None:
+    """Check that a read-only member outside its group is reported and stays so, also after a restart of discovery."""
+    node = suite.node(1)
+    nodes = f"--nodes={node.node}"
+
+    async def is_reported() -> bool:
+        findings = (await primacy("findings", nodes)).out
+        return await is_writable(member) or f"{member.endpoint} runs outside its group" in " ".join(findings.split())
+
+    await eventually(is_reported, within=40, message=suite.logs)
+    assert not await is_writable(member)
+
+    node.processes[Service.DISCOVERY].kill()
+    node.processes[Service.DISCOVERY].start()
+
+    async def is_refused() -> bool:
+        done = await primacy("read-only", member.endpoint, "off", nodes)
+        assert "runs outside its group" in " ".join(done.err.split()), done
+        return await is_reported()
+
+    await eventually(is_refused, within=40, message=suite.logs)
+    assert not await is_writable(member)
+    assert not [recovery for recovery in await node.recoveries() if recovery.steps]

@@ -75,7 +75,7 @@ class InstanceFacts:
     Attributes:
         primary: It has no source, and is not a secondary of a replication group.
         co_primary: It is one of two primaries that replicate from each other, according to itself or to a replica.
-        group_member: It is a member of a replication group, and not offline.
+        group_member: It is a member of a replication group.
         depth: 0 for a primary, else the depth of its source + 1; None = unknown.
         sources: Its sources without detached ones; empty for a primary.
         answers: Its last probe succeeded, regardless of its age, and no probe has been hanging for too long.

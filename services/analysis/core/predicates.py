@@ -36,7 +36,7 @@ def _role(c: InstanceFacts) -> str:
 
 
 def _group(c: InstanceFacts) -> str:
-    return "it is a member of a group and not offline" if c.group_member else "no group is known, or it is offline"
+    return "it is a member of a group" if c.group_member else "no group is known"
 
 
 def _answer(c: InstanceFacts) -> str:

@@ -15,7 +15,7 @@ from services.analysis.core.memory import Memory
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor, GroupMemberRole, GroupMemberState
+from services.shared.topology.server import Flavor, GroupMemberRole
 
 # Errors of a login that last until the account or the channel is changed.
 ACCOUNT_ERRORS: Final = frozenset({
@@ -294,9 +294,8 @@ def is_primary(instance: Instance) -> bool:
 
 
 def is_group_member(instance: Instance) -> bool:
-    """Return whether the instance belongs to a replication group; members in state ERROR do, OFFLINE ones do not."""
-    group = instance.group
-    return group is not None and bool(group.name) and group.state is not GroupMemberState.OFFLINE
+    """Return whether the instance belongs to a replication group, in whatever state."""
+    return instance.group is not None and bool(instance.group.name)
 
 
 def cannot_reach_source(instance: Instance) -> bool:

@@ -323,7 +323,23 @@ def observe(
     if rows.replicas is not None:
         reports = reported_replicas(previous.key, rows.replicas, rows.dump_threads or (), rows.dump_uuids or ())
         facts |= {"replica_reports": reports, "reported_replicas": tuple(sorted({one.key for one in reports}))}
-    return altered(previous, **facts, **_of_server(previous, flavor, rows, now, facts.get("server_uuid", "")))
+    newer = altered(previous, **facts, **_of_server(previous, flavor, rows, now, facts.get("server_uuid", "")))
+    return with_membership(previous, newer)
+
+
+def with_membership(previous: Instance, newer: Instance) -> Instance:
+    """Return a reading in which a member that reports no group is an offline member of its former one.
+
+    After a restart, MySQL shows no member until group replication is started, and MariaDB may run without Galera. The
+    data still belongs to the group, until the server replicates from a source or is forgotten.
+    """
+    if previous.group is None or newer.group is not None or newer.sources or newer.server_uuid != previous.server_uuid:
+        return newer
+    offline = GroupMemberState.OFFLINE
+    members = () if previous.group.is_wsrep else (GroupMember(newer.key, newer.server_uuid, offline),)
+    return altered(
+        newer, group=GroupState(previous.group.name, previous.group.single_primary, offline, members=members)
+    )
 
 
 def _of_server(

@@ -39,6 +39,7 @@ from services.discovery.core.model import (
     Remembered,
 )
 from services.discovery.core.naming import LookupResult, Names, Naming, leads_elsewhere
+from services.discovery.core.observe import with_membership
 from services.discovery.core.replication_graph import Graph, Roles, edges
 from services.discovery.core.rewinds import may_have_rewound, rewind_of
 from services.discovery.core.suspicion import is_over
@@ -108,6 +109,8 @@ class Topology:
         if isinstance(result.outcome, ProbeFailure):
             reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
+        if (member := with_membership(old, result.outcome)) is not result.outcome:  # A new prober knows no past.
+            return self.apply(replace(result, outcome=member))
         self._comparison.note_read(key, result.started_ns, result.finished_ns)
         self._read.pop(key, None)
         self._read[key] = None

@@ -270,8 +270,13 @@ class Instance(Value, frozen=True):
 
     @property
     def leads(self) -> bool:
-        """Whether it is writable as a primary: it has no source, or only its co-primary."""
-        return self.writable and (self.co_primary or not self.sources)
+        """Whether it is writable as a primary: it has no source, or only its co-primary, and is in its group if any."""
+        return self.writable and (self.co_primary or not self.sources) and not self.is_outside_group
+
+    @property
+    def is_outside_group(self) -> bool:
+        """Whether it belongs to a Galera cluster or a replication group, and runs without it."""
+        return self.group is not None and self.group.state is GroupMemberState.OFFLINE
 
     @property
     def replicating(self) -> bool:

@@ -16,7 +16,7 @@ from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.galera import form_galera
 from tests.support.lab.replication import is_replicating
-from tests.support.outcome import ENDED_WELL, assert_conditions, source_of
+from tests.support.outcome import ENDED_WELL, assert_conditions, assert_stays_outside_its_group, source_of
 from tests.support.recovery.lab_world import is_writable, rows
 from tests.support.suite import Suite, SuiteNode
 
@@ -81,6 +81,26 @@ async def test_replica_of_a_dead_member_follows_a_living_one(lab: Lab, tmp_path:
         assert await is_replicating(r)
         assert [each.kind for each in await ended(node)] == [recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER]
         assert all([await is_writable(each) for each in (a, b, c)])
+
+
+async def test_member_that_restarts_without_galera_is_not_reopened(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("a; b", flavor=Flavor.MARIADB)
+    await form_galera(*fleet)
+    async with Suite(fleet, tmp_path, nodes=1, seeds=[member.endpoint for member in fleet]) as suite:
+        node = suite.node(1)
+        await eventually(
+            lambda: one_cluster(node, 2), within=40, retry_on=(grpc.aio.AioRpcError, ValueError), message=suite.logs
+        )
+        await eventually(lambda: published(node), within=20, message=suite.logs)
+        primaries = await node.primaries()
+        (primary,) = (member for member in fleet if member.endpoint in primaries)
+
+        for member in fleet:  # No other member takes its place in the directory.
+            member.kill()
+        await primary.shutdown()
+        await primary.start("--read-only=ON")
+
+        await assert_stays_outside_its_group(suite, primary)
 
 
 async def writes(instance: LabInstance, number: int) -> bool:

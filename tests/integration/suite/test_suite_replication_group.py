@@ -16,10 +16,11 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.group import GROUP_NAME, form_group, group_primary, members_seen_by
-from tests.support.outcome import ENDED_WELL, assert_conditions, source_of
+from tests.support.outcome import ENDED_WELL, assert_conditions, assert_stays_outside_its_group, source_of
 from tests.support.suite import Suite, SuiteNode
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]
+_NOT_ON_BOOT = "--loose-group-replication-start-on-boot=OFF"
 
 
 def key_of(instance: LabInstance) -> InstanceKey:
@@ -106,6 +107,29 @@ async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows
             assert "," not in str(await member.variable("gtid_executed"))
             assert await member.variable("super_read_only") == ("OFF" if member is new else "ON")
             assert set((await members_seen_by(member)).values()) == {"ONLINE"}
+
+
+@pytest.mark.parametrize("version", ["8.0", ""], ids=["8.0", "default"])
+async def test_primary_that_restarts_outside_its_group_is_not_reopened(lab: Lab, tmp_path: Path, version: str) -> None:
+    a, b = fleet = await lab.deploy("a; b", version=version)
+    await form_group(a, b)
+    await a.execute("INSERT INTO app.writes (id) VALUES (1)")
+    async with Suite(fleet, tmp_path, nodes=1, seeds=[a.endpoint, b.endpoint]) as suite:
+        node = suite.node(1)
+        await eventually(lambda: directory_names(node, a), within=40, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+
+        a.kill()  # The other member has no majority, so the directory keeps this one.
+        await a.shutdown()
+        await a.start("--super-read-only=ON", f"--loose-group-replication-group-name={GROUP_NAME}", _NOT_ON_BOOT)
+        await assert_stays_outside_its_group(suite, a)
+
+        # An operator starts the group anew at the other member, and this one restarts writable.
+        b.kill()
+        await b.shutdown()
+        await b.start("--super-read-only=ON")
+        await form_group(b)
+        await a.restart()
+        await eventually(lambda: directory_names(node, b), within=40, message=suite.logs)
 
 
 async def directory_names(node: SuiteNode, primary: LabInstance) -> bool:

@@ -77,8 +77,9 @@ async def _prepare(member: LabInstance, address: str, addresses: Sequence[str]) 
         "recovery_get_public_key": "ON",
         "recovery_reconnect_interval": "1",
     }
+    if not await member.query("SELECT 1 FROM mysql.plugin WHERE name = 'group_replication'"):
+        await member.execute("INSTALL PLUGIN group_replication SONAME 'group_replication.so'")
     await member.execute(
-        "INSTALL PLUGIN group_replication SONAME 'group_replication.so'",
         *(f"SET GLOBAL group_replication_{name} = {value}" for name, value in settings.items()),
         f"CHANGE REPLICATION SOURCE TO SOURCE_USER='{account.user}', SOURCE_PASSWORD='{account.password}'"
         " FOR CHANNEL 'group_replication_recovery'",

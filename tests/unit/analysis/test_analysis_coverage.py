@@ -155,11 +155,6 @@ def test_group_members_have_one_code(answers: bool, role: GroupMemberRole, state
     subject = replace(a_primary(answers=answers), group=GroupState("g", state=state, role=role), depth=0)
     for profiles in itertools.combinations_with_replacement(PROFILES, 2):
         states = [each for each, _, _ in profiles]
-        if state is not GroupMemberState.OFFLINE:
-            dead = not answers and State.REPLICATING not in states
-            wanted = K.DEAD_GROUP_MEMBER_WITH_REPLICAS if dead else K.NO_PROBLEM
-        elif role is GroupMemberRole.PRIMARY:
-            wanted = expected(profiles, answers=answers, partial=False)
-        else:
-            wanted = expected_below(profiles, answers=answers, partial=False)
+        dead = not answers and State.REPLICATING not in states
+        wanted = K.DEAD_GROUP_MEMBER_WITH_REPLICAS if dead else K.NO_PROBLEM
         assert verdict(subject, replicas_of(profiles), LIMITS) is wanted, profiles

@@ -68,9 +68,9 @@ def test_member_whose_group_cannot_be_read_for_a_moment_stays_in_it() -> None:
     group = GroupState("g", single_primary=True, members=(GroupMember(key("a"), "uuid-a"),))
     member = replace(probed(static=STATIC), group=group)
     assert probed(previous=member, wsrep=()).group == group
-    assert probed(previous=member, wsrep=(), group_members=()).group is None
+    assert probed(previous=member, wsrep=(), group_members=()).is_outside_group
     galera = replace(member, group=GroupState("g", single_primary=False))
-    assert probed(previous=galera, wsrep=()).group is None
+    assert probed(previous=galera, wsrep=()).is_outside_group
 
 
 @pytest.mark.parametrize(

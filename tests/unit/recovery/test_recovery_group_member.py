@@ -130,4 +130,4 @@ def test_what_cannot_be_done_is_refused_with_the_reason(
 def test_death_of_a_member_is_that_of_a_group_member() -> None:
     assert kind_if_dead(Situation(snapshot(dead(), below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
     gone = member("g", GroupMemberState.OFFLINE)
-    assert kind_if_dead(Situation(snapshot(gone, below("r")), key("g"), NOW)) is RecoveryKind.DEAD_PRIMARY
+    assert kind_if_dead(Situation(snapshot(gone, below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER

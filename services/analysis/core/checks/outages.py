@@ -101,6 +101,8 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
     if view.context.judged.get(first.key) is _LOCKED:
         remedy = _unblock_commits(first)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
+    if first.is_outside_group:
+        return f"{first.key} runs outside its group", _return_to_group(first)
     if first.sources:
         return (
             "every server of the cluster is a replica",
@@ -227,9 +229,18 @@ def not_online(view: ClusterView) -> Iterator[Seen]:
         group = member.group
         if group is None or member.sources or not member.reading.last_check_valid:
             continue
-        if group.state not in (GroupMemberState.ONLINE, GroupMemberState.UNKNOWN):
+        if member.is_outside_group:
+            writes = ", and accepts writes that the group does not get" if member.takes_writes else ""
+            yield Seen(member.key, f"{member.key} runs outside its group{writes}", _return_to_group(member))
+        elif group.state not in (GroupMemberState.ONLINE, GroupMemberState.UNKNOWN):
             remedy = "wait if it is recovering; otherwise read its error log, and let it join the group again"
             yield Seen(member.key, f"its state in the group is {group.state.value}", remedy)
+
+
+def _return_to_group(member: Instance) -> str:
+    is_galera = member.group is not None and member.group.is_wsrep
+    join = "restart it with its wsrep options" if is_galera else "run START GROUP_REPLICATION there"
+    return f"{join}; if it has left the group for good: `primacy forget {member.key}`"
 
 
 def _unblock_commits(primary: Instance) -> str:

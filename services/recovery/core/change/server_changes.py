@@ -17,7 +17,7 @@ from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refus
 from services.recovery.core.operations import MAX_INJECTED, InjectEmpty, Kill, PurgeBinaryLogs, SetReadOnly, dialect_of
 from services.recovery.core.positions import executed, missing
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
@@ -199,6 +199,8 @@ def _situation(context: ChangeContext, instance: Instance) -> Situation:
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     """Check that an instance has the role of the primary, and that the guards would not object."""
+    if objection := why_never_writable(instance):
+        raise Refused(ChangeRefusal.GROUP_MEMBER, f"{objection}: let it join the group again")
     if instance.sources:
         raise Refused(
             ChangeRefusal.SECOND_WRITER,

@@ -273,9 +273,8 @@ def _best_sibling(siblings: Sequence[Instance], failed: Instance) -> Instance | 
 
 
 def is_group_member(instance: Instance) -> bool:
-    """Return whether an instance was in a replication group when last read; only offline members do not count."""
-    group = instance.group
-    return group is not None and bool(group.name) and group.state is not GroupMemberState.OFFLINE
+    """Return whether an instance belonged to a replication group when last read, in whatever state."""
+    return instance.group is not None and bool(instance.group.name)
 
 
 def plan_group_member(situation: Situation) -> Plan:

@@ -131,6 +131,8 @@ def why_role_moved(situation: Situation) -> str:
     A channel from an outdated former primary is no evidence that the role has moved.
     """
     primary, responding = situation.primary, [member for member in situation.cluster if not silence(member)]
+    if primary.group is not None:
+        return f"{primary.key} is a member of a group, which decides where writes are accepted"
     outdated = {member.key for member in responding if not member.sources and is_outdated(situation, member)}
     if sources := [source for source in primary.sources if source not in outdated]:
         return f"{primary.key} replicates from {sources[0]}"

@@ -65,7 +65,7 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
-from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.situation import instance_of, is_current
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -350,7 +350,7 @@ class RecoveryMachine:
         if not step.enables_writes or self.run.was_promoted(server):
             return None
         writers = possible_writers(situation, besides=server.key)
-        if problem := why_second_writer(writers):
+        if problem := why_never_writable(server) or why_second_writer(writers):
             return GuardResult.of(step, PlanRefusal.PRIMARY_NOT_UNIQUE, problem)
         # A primary that never stopped writing seems to lack what its replicas have received since it was read.
         promotes = step.kind is StepKind.PROMOTE

@@ -65,6 +65,14 @@ def why_second_writer(writers: Iterable[Writer]) -> str:
     )
 
 
+def why_never_writable(server: Instance) -> str:
+    """Return why a server must not accept writes, whatever the other members report; empty if it may.
+
+    A group elects a primary at any time and without primacy, so no reading shows that this one would stay the only one.
+    """
+    return f"{server.key} runs outside its group, which would not get its writes" if server.is_outside_group else ""
+
+
 def _why_it_may_write(member: Instance, situation: Situation) -> str:
     if member.reading.last_check_valid:
         if member.read_only is None:
