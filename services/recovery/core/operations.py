@@ -261,10 +261,17 @@ class ReleaseCommits(Operation, frozen=True):
     """Logs an event that changes nothing; its acknowledgement also covers all commits that wait.
 
     A replica that starts to acknowledge has already received those commits, and with GTID never acknowledges them.
+    On MySQL the event is an empty transaction, the only one that every `PRIVILEGE_CHECKS_USER` may apply. The applier
+    of MariaDB checks no privileges.
+
+    Attributes:
+        gtid: MySQL logs an empty transaction only with an explicit GTID. The executor fills in the server's next one.
     """
 
+    gtid: str = "<next GTID>"
+
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return ("FLUSH QUERY CACHE" if dialect.mariadb else "FLUSH OPTIMIZER_COSTS",)
+        return ("FLUSH QUERY CACHE",) if dialect.mariadb else InjectEmpty(self.gtid).sql(dialect)
 
 
 class Threads(enum.Flag):
@@ -603,15 +610,21 @@ class InjectEmpty(Operation, frozen=True):
 
 
 class EnableEvent(Operation, frozen=True):
-    """Enables a scheduled event. Without its definer (`user@host`), it would run as primacy's account."""
+    """Enables a scheduled event. Without its definer (`user@host`), it would run as primacy's account.
+
+    Attributes:
+        logged: Replicas get the statement, which disables the event on the old primary.
+    """
 
     database: str
     name: str
     definer: str
+    logged: bool = True
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         event = f"{identifier(self.database)}.{identifier(self.name)}"
-        return (f"ALTER DEFINER = {account(self.definer)} EVENT {event} ENABLE",)
+        alter = f"ALTER DEFINER = {account(self.definer)} EVENT {event} ENABLE"
+        return (alter,) if self.logged else ("SET sql_log_bin = 0", alter, "SET sql_log_bin = 1")
 
 
 class KillSessions(Operation, frozen=True):

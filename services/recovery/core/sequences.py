@@ -7,6 +7,7 @@ never had the channel gets all options, copied from another server.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -152,12 +153,13 @@ def remove_channels(instance: Instance) -> Operations:
     return (StopReplica(), *resets) if resets else ()
 
 
-def enable_events(instance: Instance, old_primary: Instance) -> Operations:
+def enable_events(instance: Instance, old_primary: Instance, members: Iterable[Instance]) -> Operations:
     """Return the operations that enable the old primary's scheduled events on the new one.
 
     Replication disables every event on a replica, whatever its state on the source. So events that were disabled on the
     old primary, as far as it was read, stay disabled. Each event keeps its definer, which would otherwise become
-    primacy's account. The old primary disables its own events when it replicates these statements.
+    primacy's account. The old primary disables its own events when it replicates these statements, so they are logged
+    unless they could stop a member's applier: one that checks privileges, or whose server lacks the event.
     """
     settings, before = instance.settings, old_primary.settings
     if settings is None:
@@ -165,11 +167,28 @@ def enable_events(instance: Instance, old_primary: Instance) -> Operations:
     disabled = {
         (event.database, event.name) for event in (before.idle_events if before else ()) if not event.by_replication
     }
+    replicas = [member for member in members if member.channels]
+    may_log = not any(map(_may_check_privileges, replicas))
+    present = [_events_of(replica) for replica in replicas if replica.key != old_primary.key]
     return tuple(
-        EnableEvent(event.database, event.name, event.definer)
+        EnableEvent(
+            event.database,
+            event.name,
+            event.definer,
+            logged=may_log and all((event.database, event.name) in events for events in present),
+        )
         for event in settings.idle_events
         if event.by_replication and (event.database, event.name) not in disabled and _is_quotable(event.definer)
     )
+
+
+def _may_check_privileges(replica: Instance) -> bool:
+    channels = replica.channels if not dialect_of(replica).mariadb else ()
+    return any(channel.settings is None or channel.settings.privilege_checks_user for channel in channels)
+
+
+def _events_of(replica: Instance) -> set[tuple[str, str]]:
+    return {(event.database, event.name) for event in (replica.settings.idle_events if replica.settings else ())}
 
 
 def _is_quotable(definer: str) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
 from services.recovery.core.commands import StepResult
 from services.recovery.core.operations import (
     InstallSemiSync,
@@ -17,7 +20,14 @@ from services.recovery.execute.queries import read_configuration
 from services.recovery.execute.replicas import await_replicating
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import ServerTimeout
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ThreadState
+
+_GTIDS: Final = (
+    "SELECT @@GLOBAL.gtid_mode AS mode, @@server_uuid AS uuid, @@GLOBAL.gtid_owned AS owned,"
+    " @@GLOBAL.gtid_executed AS executed"
+)
+"""A GTID is first owned and then executed, so this order misses none."""
 
 
 def configure(work: AnyWork) -> StepResult:
@@ -27,7 +37,10 @@ def configure(work: AnyWork) -> StepResult:
         if risk := _risk_to_relay_log(work, operation):
             raise StepFailed(risk, step.operations[index:])
         try:
-            work.send_all((operation,), step.operations[index + 1 :])
+            if isinstance(operation, ReleaseCommits) and not work.session.dialect.mariadb:
+                _commit_empty_transaction(work)
+            else:
+                work.send_all((operation,), step.operations[index + 1 :])
         except StepFailed as failed:
             if isinstance(operation, InstallSemiSync):
                 failed.error += "; grant recovery's account INSERT ON mysql.plugin, or install the plugins by hand"
@@ -39,6 +52,23 @@ def configure(work: AnyWork) -> StepResult:
     if step.operations_of(StartReplica):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
     return work.done(step.purpose, read_configuration(work.session, work.read()))
+
+
+def _commit_empty_transaction(work: AnyWork) -> None:
+    """Release the waiting commits of a MySQL server, with the GTID that it would assign next.
+
+    If another transaction takes that GTID first, the server skips this one, and the other has the same effect.
+    """
+    (row,) = work.session.query(_GTIDS)[0]
+    if row["mode"] != "ON":  # A replica that connects with a file position acknowledges everything before it.
+        return
+    owned = re.sub(r"#\d+", "", str(row["owned"]))  # Without the IDs of the owning threads.
+    gtid = (MysqlGtidSet.parse(owned) | MysqlGtidSet.parse(str(row["executed"]))).next_gtid(str(row["uuid"]))
+    try:
+        work.send_all((ReleaseCommits(gtid),))
+    except BaseException:
+        work.session.close()  # It may still own the GTID.
+        raise
 
 
 def _risk_to_relay_log(work: AnyWork, operation: Operation) -> str:

@@ -93,9 +93,9 @@ def _enable_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
     """
     events = work.command.step.operations_of(EnableEvent)
     rows = work.session.query(_EVENTS)[0] if events else ()
-    disabled = {EnableEvent(str(row["db"]), str(row["name"]), str(row["definer"])) for row in rows}
+    disabled = {(str(row["db"]), str(row["name"]), str(row["definer"])) for row in rows}
     began_s = time.monotonic()
-    for event in filter(disabled.__contains__, events):
+    for event in (event for event in events if (event.database, event.name, event.definer) in disabled):
         if time.monotonic() - began_s > within_s:
             return "further scheduled events are enabled after that", True
         if problem := _send_without_waiting(work, (event,)):

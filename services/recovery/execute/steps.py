@@ -28,6 +28,7 @@ from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     ChangeSource,
+    EnableEvent,
     EndRescue,
     KillSessions,
     Operation,
@@ -64,6 +65,7 @@ from services.shared.mysql.results import Row
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.value import altered
 
 _UNKNOWN_VARIABLE: Final = 1193
 LOCK_WAIT_TIMEOUT: Final = 1205
@@ -186,6 +188,13 @@ class Work(Generic[CommandT_co]):
             statement = with_account(self.session, self.credentials, operation)
             if Threads.SQL in operation.threads:
                 self.admit(self.limits.stopping)
+        elif isinstance(operation, EnableEvent) and not operation.logged:
+            log_off, _, log_on = self.sql(operation)
+            self.session.query(log_off)
+            try:
+                return self.send_or_leave(altered(operation, logged=True), within)
+            finally:  # Later steps use the same session.
+                self.session.query(log_on)
         else:
             (statement,) = self.sql(operation)
         return self.session.change_or_leave(statement, self.guard, self.limits.stopping, within or self.limits.stop)

@@ -237,6 +237,11 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
             name = f"{uuid}:{tag}" if tag else uuid
             yield from (f"{name}:{number}" for first, last in spans_of(intervals) for number in range(first, last + 1))
 
+    def next_gtid(self, uuid: str) -> str:
+        """Return the untagged GTID that follows the highest one of a server."""
+        spans = spans_of(self._members.get((uuid.lower(), ""), ()))
+        return f"{uuid.lower()}:{spans[-1][1] + 1 if spans else 1}"
+
     def uuids(self) -> frozenset[str]:
         """Return the server UUIDs in the set, in lower case."""
         return frozenset(uuid for uuid, _ in self._members)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import pytest
 
@@ -15,7 +16,7 @@ from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.lab.replication import is_replicating
+from tests.support.lab.replication import check_privileges, is_replicating
 from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, insert, key_of, new_recovery, rows, told
 
 EVENTS = "SELECT EVENT_NAME AS name, STATUS AS status, DEFINER AS definer FROM information_schema.EVENTS"
@@ -111,6 +112,35 @@ async def test_mariadb_switchover_moves_scheduled_events(lab: Lab) -> None:
             return (await events(p))["purge"][0] == "SLAVESIDE_DISABLED"
 
         await eventually(idle, within=10)
+    finally:
+        node_state.executor.stop()
+
+
+@pytest.mark.parametrize(
+    ("flavor", "obstacle"),
+    [
+        pytest.param(Flavor.MYSQL, "privileges", marks=pytest.mark.mysql),
+        pytest.param(Flavor.MARIADB, "no event", marks=pytest.mark.mariadb),
+    ],
+)
+async def test_moving_scheduled_events_stops_no_replica(lab: Lab, flavor: Flavor, obstacle: str) -> None:
+    p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
+    await fleet.permit(Task.MOVE_EVENTS)
+    await p.execute("CREATE EVENT app.purge ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.writes WHERE id < 0")
+    await fleet.caught_up()
+    if obstacle == "privileges":
+        await check_privileges(p, r1, r2)
+    else:  # As on a replica that was loaded from a dump without `--events`.
+        await r2.execute("SET sql_log_bin = 0", "DROP EVENT app.purge")
+    node_state = await LabWorld.of(fleet)
+    try:
+        switched = await node_state.switch_over(Terms(target=key_of(r1)))
+        await insert(r1, 1)
+
+        for replica in (p, r2):
+            await eventually(partial(has, replica, 1), within=10, message=told(switched))
+        assert switched.state is RecoveryState.SUCCEEDED, told(switched)
+        assert (await events(r1))["purge"] == ("ENABLED", "root@%")
     finally:
         node_state.executor.stop()
 

@@ -18,6 +18,7 @@ from services.shared.mysql.privileges import Task
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
+from tests.support.lab.replication import check_privileges
 from tests.support.outcome import is_writable
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite
@@ -204,3 +205,24 @@ async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_com
             await cluster.protected(free, locked)
             await insert(free, 2)
         assert free.endpoint in await suite.node(1).primaries()
+
+
+async def test_appliers_with_few_privileges_survive_the_release_of_waiting_commits(lab: Lab, tmp_path: Path) -> None:
+    options = ("--rpl-semi-sync-source-timeout=86400000",)
+    p, r = fleet = await lab.deploy("p -> r", semi_sync=True, options=options)
+    await check_privileges(p, r)
+    cluster = Cluster(fleet, tmp_path)
+    async with cluster.suite:
+        await cluster.settle()
+        await r.execute("SET GLOBAL rpl_semi_sync_replica_enabled = OFF", "STOP REPLICA", "START REPLICA")
+        commit = asyncio.create_task(p.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=90))
+        await cluster.until(lambda: rows(r))  # It has the transaction, and has not acknowledged it.
+        assert not commit.done()
+
+        done = await cluster.set("strict")
+
+        assert done.code == 0, done.err + cluster.suite.logs()
+        await commit
+        await insert(p, 2)
+        await fleet.caught_up()
+        assert await rows(r) == [1, 2]

@@ -135,3 +135,14 @@ def _runs(channel: dict[str, Any]) -> bool:
     receiver = channel.get("Replica_IO_Running", channel.get("Slave_IO_Running"))
     applier = channel.get("Replica_SQL_Running", channel.get("Slave_SQL_Running"))
     return receiver == "Yes" and applier == "Yes"
+
+
+async def check_privileges(primary: LabInstance, *replicas: LabInstance) -> None:
+    """Let the appliers of MySQL replicas change only the schema `app`, and only by rows."""
+    await primary.execute(
+        "CREATE USER applier", "GRANT REPLICATION_APPLIER ON *.* TO applier", "GRANT ALL ON app.* TO applier"
+    )
+    change = "CHANGE REPLICATION SOURCE TO PRIVILEGE_CHECKS_USER = 'applier'@'%', REQUIRE_ROW_FORMAT = 1"
+    for replica in replicas:
+        assert await has_applied(replica, await executed_gtids(primary), within=20)
+        await replica.execute("STOP REPLICA", change, "START REPLICA")

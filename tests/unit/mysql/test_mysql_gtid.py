@@ -282,3 +282,9 @@ def test_a_hundred_thousand_intervals_take_no_quadratic_time() -> None:
     assert found.issubset(whole)
     assert (whole - found).count() == 100_000
     assert (found | whole) == whole
+
+
+@pytest.mark.parametrize(("spans", "number"), [("1-5:9", 10), ("3:tag:1-70", 4), ("tag:1-70", 1)])
+def test_the_next_gtid_follows_the_highest_untagged_one(spans: str, number: int) -> None:
+    server = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
+    assert MysqlGtidSet.parse(f"{server}:{spans}").next_gtid(server) == f"{server}:{number}"

@@ -32,7 +32,7 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import applied_all, by_position, channel_from, kept
-from services.recovery.core.situation import read_from
+from services.recovery.core.situation import Situation, read_from
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -196,9 +196,9 @@ def catch_up_step(successor: Instance, failed: InstanceKey, interim: InstanceKey
     return step_on(successor, StepKind.CATCH_UP, operations, source=interim, reversible=failed in successor.sources)
 
 
-def with_events(promote: Step, chosen: Instance, failed: Instance, policy: PlanningPolicy) -> Step:
+def with_events(promote: Step, chosen: Instance, failed: Instance, situation: Situation) -> Step:
     """Return the promotion, with statements that enable the old primary's scheduled events if policy says so."""
-    enabled = sequences.enable_events(chosen, failed) if policy.move_events else ()
+    enabled = sequences.enable_events(chosen, failed, situation.cluster) if situation.policy.move_events else ()
     return replace(promote, operations=(*promote.operations, *enabled)) if enabled else promote
 
 

@@ -87,7 +87,7 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
     promote = with_events(
-        promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.policy
+        promote_step(successor, old_primary, run.recovery.interim), successor, old_primary, run.situation()
     )
     protection: Operations = tuple(_attainable(run, wait) for wait in before_writes(run.situation(), successor))
     if not protection and run.policy.loss_rule is not LossRule.LOSSLESS:
