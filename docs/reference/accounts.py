@@ -8,12 +8,12 @@ from typing import Final
 
 from docs.reference.wrap import WRITTEN_PAGES
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, Task, grant_statement, required_privileges
+from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task, grant_statement, required_privileges
 
 _ROOT: Final = Path(__file__).parents[2]
 GRANTING_FILES: Final = (*WRITTEN_PAGES, *sorted(_ROOT.glob("compose/mysql/*.sql")))
 
-_TASKS: Final = {"primacy_reader": READER_TASKS, "primacy": RECOVERY_TASKS}
+_TASKS: Final = {"primacy_reader": READER_TASKS, "primacy": INSTALLED_TASKS}
 _MYSQL: Final = Dialect.of_session("8.4.0")
 _SERVERS: Final = {
     "MySQL 8.4 and later": _MYSQL,

@@ -87,6 +87,7 @@ class HealthMonitor:
         self._refreshing = asyncio.Lock()
         self._shared = _SharedEvidence()
         self._logins: Mapping[str, Condition] = {}
+        self._rebuild_obstacles: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
         self._agents: Mapping[str, Reports] = {}
         self._assessed: dict[str, object] = {}
@@ -188,6 +189,7 @@ class HealthMonitor:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
+        self._rebuild_obstacles = view.rebuild_obstacles
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         for finding in self._app.blocked_on_any_node:
             blocked[finding.cluster_id].append(finding)
@@ -205,6 +207,7 @@ class HealthMonitor:
             state.conditions.get(cluster_id),
             self._shared,
             self._logins.get(cluster_id),
+            self._rebuild_obstacles.get(cluster_id),
             self._blocked.get(cluster_id),
             self._agents.get(cluster_id),
         )
@@ -241,6 +244,7 @@ class HealthMonitor:
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         name = state.lasting_alias(cluster_id, cluster.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
+        health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")
         if published:
             health.primary = str(published.endpoint)
         for key, report in reports.items():

@@ -66,7 +66,8 @@ def health_lines(
             conditions = [condition for condition in conditions if condition.type == cluster.cause]
         primary = f", primary {endpoint_text(cluster.primary)}"
         lines.append(line("cluster ", strong(cluster.name), ": ", _verdict(cluster.verdict), primary))
-        lines += indent([*_conditions_lines(conditions, now), *_rehearsal_lines(cluster), *_agents_lines(cluster)])
+        lines += indent([*_conditions_lines(conditions, now), *_rehearsal_lines(cluster)])
+        lines += indent([*_rebuild_lines(cluster), *_agents_lines(cluster)])
     if is_brief:
         counts = Counter(enum_word(health_pb2.Verdict, cluster.verdict) for cluster in clusters)
         total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
@@ -133,6 +134,10 @@ def _rehearsal_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
         recovery_pb2.Loss.STATE_BOUNDED: warn(f"at most {shortened(loss.gtid_set)}" if loss.gtid_set else "bounded"),
     }.get(loss.state, warn("unknown"))
     return [line(f"a failover {when} promotes {endpoint_text(rehearsal.candidate)}{outage}; possible loss: ", lost)]
+
+
+def _rebuild_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
+    return [line(warn("a rebuild would fail"), f": {cluster.rebuild_obstacle}")] if cluster.rebuild_obstacle else []
 
 
 def _agents_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:

@@ -48,6 +48,9 @@ class Logins(Protocol):
     @property
     def problems(self) -> Mapping[str, Condition]: ...
 
+    @property
+    def rebuild_obstacles(self) -> Mapping[str, str]: ...
+
     async def run(self) -> None:
         """Check logins until cancelled."""
 
@@ -85,7 +88,14 @@ class GroupWatch:
 
     def view(self) -> group.GroupView:
         peers = {member.name: self._reports.get(member.name) for member in self._members}
-        return group.GroupView(self.report(), self._status, peers, self._blindness(), self._lost_data_centers)
+        return group.GroupView(
+            self.report(),
+            self._status,
+            peers,
+            self._blindness(),
+            self._lost_data_centers,
+            self._logins.rebuild_obstacles,
+        )
 
     @property
     def recovery_endpoints(self) -> list[str]:

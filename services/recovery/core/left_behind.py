@@ -64,7 +64,7 @@ def _leaves_behind(server: InstanceKey, promotion: Recovery) -> bool:
 def unfinished_copy(absence: Sequence[Record]) -> Record | None:
     """Return the rebuild that may have deleted the data of a server. Its GTIDs then prove nothing about its tables."""
     for record in reversed(absence):
-        if (copy := record.recovery.last_step(StepKind.COPY)) is not None:
+        if (copy := record.recovery.begun_copy) is not None:
             return None if copy.state is StepState.DONE else record
     return None
 

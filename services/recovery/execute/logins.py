@@ -10,7 +10,7 @@ import asyncio
 import time
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
@@ -22,7 +22,9 @@ from services.recovery.core.health.readiness import (
     replication_account_missing,
     startup_problem,
 )
+from services.recovery.core.plan.rebuild import is_cloned
 from services.recovery.execute.queries import lacks_replication_account, read_configuration
+from services.recovery.execute.rebuild import why_cannot_donate, why_cannot_receive
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import describe
@@ -30,7 +32,7 @@ from services.recovery.execute.waiting import TimeLimit
 from services.recovery.node.node import RecoveryNode
 from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
@@ -44,6 +46,13 @@ _THREADS: Final = 4
 _TICK_S: Final = 0.5
 _TIMEOUT: Final = timedelta(seconds=5)
 _TASKS: Final = (Task.PROBE, Task.RECOVER, Task.FENCE)
+
+
+class _Login(NamedTuple):
+    """What a successful check has read; `rebuild_obstacle` is empty if the server can be cloned, and cloned from."""
+
+    users: list[ReplicationUser]
+    rebuild_obstacle: str
 
 
 @dataclass(slots=True)
@@ -65,6 +74,7 @@ class _ClusterLogins:
     problems: dict[InstanceKey, Condition] = field(default_factory=dict)
     users: dict[InstanceKey, list[ReplicationUser]] = field(default_factory=dict)
     account_problem: Condition | None = None
+    rebuild_obstacles: dict[InstanceKey, str] = field(default_factory=dict)
 
     @property
     def problem(self) -> Condition | None:
@@ -91,6 +101,16 @@ class LoginChecks:
     def problems(self) -> dict[str, Condition]:
         """The first problem of each cluster that has one."""
         return {cluster_id: problem for cluster_id, logins in self._clusters.items() if (problem := logins.problem)}
+
+    @property
+    def rebuild_obstacles(self) -> dict[str, str]:
+        """The first privilege that a rebuild would lack, with the remedy, for each cluster that has one."""
+        return {
+            cluster_id: obstacle
+            for cluster_id, logins in self._clusters.items()
+            for server in reversed(logins.servers)
+            if (obstacle := logins.rebuild_obstacles.get(server.key))
+        }
 
     async def run(self) -> NoReturn:
         """Check clusters until cancelled."""
@@ -159,7 +179,7 @@ class LoginChecks:
             if isinstance(result, Condition):
                 logins.problems[server.key] = result
                 break  # Further refused logins would add nothing, and count towards a lock of the account.
-            logins.users[server.key] = result
+            logins.users[server.key], logins.rebuild_obstacles[server.key] = result
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
@@ -168,23 +188,21 @@ class LoginChecks:
             logins.failed_turns = logins.failed_turns + 1 if logins.problem else 0
             logins.valid_until_s = now_s + 3 * period_s
 
-    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | list[ReplicationUser]:
+    async def _check(self, server: Instance, threads: TaskThreads) -> Condition | _Login:
         now_s = time.monotonic()
         self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
         await asyncio.sleep(self._next_login_s - now_s)
         session, limit = self._settings.session(server.key), TimeLimit(_TIMEOUT)
-        is_strict = self._node.policies.policy(server.cluster_id).is_strict
+        policy = self._node.policies.policy(server.cluster_id, server.key)
         try:
             return await asyncio.get_running_loop().run_in_executor(
-                threads, self._log_in, session, server, limit, is_strict
+                threads, self._log_in, session, server, limit, policy
             )
         finally:
             limit.end()
             session.abort()
 
-    def _log_in(
-        self, session: FencedSession, server: Instance, limit: TimeLimit, is_strict: bool
-    ) -> Condition | list[ReplicationUser]:
+    def _log_in(self, session: FencedSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
         limit.begin(session.abort)
         try:
             with session:
@@ -196,13 +214,16 @@ class LoginChecks:
                 if lacks_replication_account(session, self._settings.credentials, server):
                     return replication_account_missing(self._node.name, server.key)
                 if (
-                    is_strict
+                    policy.is_strict
                     and session.dialect.mariadb
                     and (problem := startup_problem(read_configuration(session, server)))
                 ):
                     return problem
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
-                return [ReplicationUser.of(row) for row in rows]
+                obstacle = ""
+                if is_cloned(session.dialect, policy):
+                    obstacle = why_cannot_receive(session) or why_cannot_donate(session, self._settings.credentials)
+                return _Login([ReplicationUser.of(row) for row in rows], obstacle)
         except KeyRefused:
             return key_changed(self._node.name, server.key)
         except MysqlError as error:

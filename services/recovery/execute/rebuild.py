@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence, Set
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from dataclasses import replace
@@ -12,17 +12,18 @@ from typing import Final
 
 from services.recovery.core.commands import AttachCommand, StepResult
 from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import PLUGIN_LIBRARIES, Clone, InstallPlugin, SetReadOnly
-from services.recovery.execute.queries import ReplicationAccount, read_server
+from services.recovery.execute.queries import Credentials, ReplicationAccount, read_server
 from services.recovery.execute.rejoin import channel_to_copy
 from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.files import export_to_directory
-from services.shared.mysql.dialect import Statement
+from services.shared.mysql.dialect import Statement, account, literal
 from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.mysql.privileges import Task, missing_privileges
+from services.shared.mysql.privileges import Task, may_install_plugins, missing_privileges
 from services.shared.topology.instance import Instance
 
 _PLUGINS: Final = "SELECT PLUGIN_NAME AS name FROM information_schema.plugins WHERE PLUGIN_STATUS = 'ACTIVE'"
@@ -32,6 +33,14 @@ _ANY_TABLE: Final = (
 )
 _PROGRESS: Final = "SELECT SUM(DATA) AS copied, SUM(ESTIMATE) AS total FROM performance_schema.clone_progress"
 _COMPLETED: Final = "SELECT BEGIN_TIME FROM performance_schema.clone_status WHERE STATE = 'Completed'"
+_DROPPED: Final = (
+    "SELECT BEGIN_TIME FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE <> 'Not Started'"
+)
+_RECORDS_STAGES: Final = "SELECT 1 AS enabled FROM DUAL WHERE @@performance_schema"
+_MAY_DONATE: Final = "SELECT 1 AS granted FROM mysql.global_grants WHERE USER = {} AND PRIV = 'BACKUP_ADMIN'"
+_HAS_ROLE: Final = "SELECT 1 AS granted FROM mysql.role_edges WHERE TO_USER = {}"
+"""An account with a role is assumed to have the privilege."""
+_CLONE: Final = frozenset({"clone"})
 _NOT_RESTARTED: Final = 3707
 """The clone is complete, but the server has no supervisor to restart it, so it stops."""
 _LONGEST_CLONE: Final = timedelta(days=2)
@@ -42,21 +51,63 @@ _POLL_S: Final = 0.5
 
 
 def prepare(work: Work[AttachCommand]) -> StepResult:
-    """Check what could fail after the data is deleted, and load the plugins for a clone; also runs on the donor."""
+    """Check both servers before either is changed, and load the plugins for a clone; also runs on the donor."""
     step, state = work.command.step, work.read()
     plugins = {install.name for install in step.operations_of(InstallPlugin)}
     if step.source is not None:
         _require_member_or_blank(work, state)
         channel_to_copy(work, state, work.command.successor)
     if step.source is not None and plugins:
-        grants = [str(next(iter(row.values()))) for row in work.session.query("SHOW GRANTS")[0]]
-        if lacking := missing_privileges(grants, [Task.CLONE], work.session.dialect):
-            return work.failed(f"primacy's account lacks {', '.join(lacking)} there: see docs/how-to/rebuild.md")
-        with work.reader(step.source) as donor:  # A clone requires every plugin of the donor.
-            plugins |= _active_plugins(donor) & PLUGIN_LIBRARIES.keys()
+        with work.reader(step.source) as donor:
+            plugins |= _active_plugins(donor) & PLUGIN_LIBRARIES.keys()  # A clone requires every plugin of the donor.
+            obstacles = why_cannot_receive(work.session, plugins), why_cannot_donate(donor, work.credentials)
+        if any(obstacles):
+            return work.failed(f"{'; '.join(filter(None, obstacles))}; nothing was changed")
     if absent := sorted(plugins - _active_plugins(work.session)):
         _install(work, state, absent)
     return work.done(f"plugins installed: {', '.join(absent)}" if absent else "ready")
+
+
+def why_cannot_receive(session: FencedSession, plugins: Set[str] = _CLONE) -> str:
+    """Return the privileges that are missing to make a MySQL server a clone, with the remedy; empty if none are."""
+    grants = _grants(session)
+    if missing := missing_privileges(grants, [Task.CLONE], session.dialect):
+        return _lacks(session, ", ".join(missing))
+    return _why_no_plugins(session, grants, plugins)
+
+
+def why_cannot_donate(session: FencedSession, credentials: Credentials) -> str:
+    """Return the privileges that are missing to clone from a MySQL server, with the remedy; empty if none are.
+
+    The recipient logs in from its own host, so any account with the right name counts.
+    """
+    grants = _grants(session)
+    if credentials.cloning is not None:
+        user = literal(credentials.cloning.user)
+        if not any(session.query(_MAY_DONATE.format(user), _HAS_ROLE.format(user))):
+            return f"account {credentials.cloning.user} lacks BACKUP_ADMIN on {session.key}: create it, and grant that"
+    elif "BACKUP_ADMIN" in missing_privileges(grants, [Task.CLONE], session.dialect):
+        return _lacks(session, "BACKUP_ADMIN")
+    return _why_no_plugins(session, grants, _CLONE)
+
+
+def _why_no_plugins(session: FencedSession, grants: Sequence[str], plugins: Set[str]) -> str:
+    if may_install_plugins(grants) or plugins <= _active_plugins(session):
+        return ""
+    return _lacks(session, "INSERT", table="mysql.plugin")
+
+
+def _grants(session: FencedSession) -> list[str]:
+    return [str(grant) for row in session.query("SHOW GRANTS")[0] for grant in row.values()]
+
+
+def _lacks(session: FencedSession, privileges: str, table: str = "") -> str:
+    grantee = account(str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"]))
+    missing = f"{privileges} on {table}" if table else privileges
+    return (
+        f"recovery's account lacks {missing} on {session.key}:"
+        f" run `GRANT {privileges} ON {table or '*.*'} TO {grantee}`"
+    )
 
 
 def _require_member_or_blank(work: AnyWork, state: Instance) -> None:
@@ -109,22 +160,31 @@ def clone(work: AnyWork) -> StepResult:
     step, own, state = work.command.step, work.settings.connection, work.read()
     assert step.source is not None
     if not state.read_only or state.executed_gtid_set != work.instance.executed_gtid_set:
-        return work.failed("it has been writable since its export; its data is unchanged")
-    account = work.credentials.cloning or ReplicationAccount(own.user, own.current_password())
-    allow_donor, text = work.sql(Clone(work.endpoint_of(step.source), account.user))
-    earlier_clone = work.session.query(_COMPLETED)[0]
-    work.session.change(allow_donor, work.guard, work.limits.statement)
-    work.send_all([operation for operation in step.operations if not isinstance(operation, Clone)])
+        return _not_begun(work, "it has been writable since its export")
+    login = work.credentials.cloning or ReplicationAccount(own.user, own.current_password())
+    allow_donor, text = work.sql(Clone(work.endpoint_of(step.source), login.user))
+    earlier_clone, earlier_drops = work.session.query(_COMPLETED, _DROPPED)
+    try:
+        work.session.change(allow_donor, work.guard, work.limits.statement)
+        for operation in step.operations:
+            if not isinstance(operation, Clone):
+                work.send(operation)
+    except (StatementFailed, PrivilegeMissing) as refused:
+        return _not_begun(work, describe(refused))
 
     began_s, is_confirmed = time.monotonic(), True
     try:
-        _copy(work, Statement(text, account.password))
+        _copy(work, Statement(text, login.password))
     except (ConnectionLost, ServerTimeout):
         is_confirmed = False
     except (StatementFailed, PrivilegeMissing) as refused:
         if refused.number != _NOT_RESTARTED:
             with suppress(MysqlError, HoldOver):  # `read_only` is on in any case.
                 work.send(SetReadOnly(True), work.limits.lock_out)
+            with suppress(MysqlError):
+                recording, drops = work.session.query(_RECORDS_STAGES, _DROPPED)
+                if recording and all(drop in earlier_drops for drop in drops):
+                    return _not_begun(work, describe(refused))
             return work.failed(describe(refused))
     finally:
         work.session.close()
@@ -148,6 +208,11 @@ def clone(work: AnyWork) -> StepResult:
         "it was cloned, but no supervisor has restarted it" if is_confirmed else "the connection ended during the copy"
     )
     return work.failed(f"{what}: {problem}")
+
+
+def _not_begun(work: AnyWork, reason: str) -> StepResult:
+    """Return the result of a copy that has deleted nothing; see `Recovery.begun_copy`."""
+    return StepResult(work.number, StepState.SKIPPED, error=f"{reason}; its data is unchanged")
 
 
 def _copy(work: AnyWork, statement: Statement) -> None:

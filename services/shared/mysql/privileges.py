@@ -23,7 +23,7 @@ class Task(Enum):
     FENCE = "stop the writes of administrators, and end an applier that waits for the rest of a transaction"
     EXPORT = "export errant transactions"
     PERSIST = "keep the settings of a durability, and `super_read_only`, after a restart"
-    INSTALL_PLUGINS = "install missing semi-sync plugins; it is enough on the table `mysql.plugin`"
+    INSTALL_PLUGINS = "install missing plugins for semi-sync and clones; it is enough on the table `mysql.plugin`"
     MOVE_EVENTS = "run the old primary's scheduled events on the new one"
     INJECT_TAGGED = "inject empty transactions whose GTIDs have a tag"
     PURGE = "purge binary logs"
@@ -33,9 +33,14 @@ class Task(Enum):
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
 """The tasks of discovery's account."""
 RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE, Task.EXPORT, Task.PERSIST)
-"""The tasks of recovery's account. The remaining tasks are optional."""
+"""The tasks that recovery's account must be able to do."""
+INSTALLED_TASKS: Final = (*RECOVERY_TASKS, Task.CLONE)
+"""The tasks for which `primacy init` and the documentation grant it global privileges."""
 
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
+_INSERT_PLUGIN: Final = re.compile(
+    r"^GRANT (.+, )?(INSERT|ALL PRIVILEGES)(, .+)? ON (\*\.\*|`mysql`\.(\*|`plugin`)) TO ", re.IGNORECASE
+)
 _SYNONYMS: Final = {"REPLICA MONITOR": "SLAVE MONITOR", "REPLICATION REPLICA ADMIN": "REPLICATION SLAVE ADMIN"}
 _PARTS_OF_SUPER: Final = frozenset({
     "REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN", "BINLOG_ADMIN",
@@ -78,7 +83,7 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.RECOVER: ("RELOAD", "REPLICATION SLAVE ADMIN", "CONNECTION ADMIN", *read_only),
         Task.FENCE: ("SUPER",),  # The only privilege that permits `SET GLOBAL tx_read_only`.
         Task.EXPORT: ("SELECT", "BINLOG MONITOR", "REPLICATION SLAVE"),
-        Task.MOVE_EVENTS: (dialect.definer_privilege,),
+        Task.MOVE_EVENTS: (dialect.definer_privilege, "BINLOG ADMIN"),  # The latter for `sql_log_bin`.
         Task.PURGE: ("BINLOG ADMIN",),
     }
 
@@ -96,6 +101,11 @@ def missing_privileges(grants: Sequence[str], tasks: Iterable[Task], dialect: Di
     if "SUPER" in held and dialect.super_covers_parts:
         held |= _PARTS_OF_SUPER
     return tuple(privilege for privilege in required_privileges(tasks, dialect) if privilege not in held)
+
+
+def may_install_plugins(grants: Sequence[str]) -> bool:
+    """Return whether the rows of `SHOW GRANTS` allow INSERT on `mysql.plugin`, at any level."""
+    return any(map(_INSERT_PLUGIN.match, grants))
 
 
 def has_role(grants: Sequence[str]) -> bool:
@@ -121,7 +131,7 @@ def accounts_script(reader: tuple[str, str], recovery: tuple[str, str]) -> str:
     # MariaDB skips comments with a version of MySQL from 5.7 on, and MySQL skips those with an `M`.
     flavors = {"/*!80000": Dialect.of_session("8.0.33"), "/*M!100500": Dialect.of_session("10.11.0-MariaDB")}
     statements = []
-    for (account, password), tasks in ((reader, READER_TASKS), (recovery, RECOVERY_TASKS)):
+    for (account, password), tasks in ((reader, READER_TASKS), (recovery, INSTALLED_TASKS)):
         statements.append(f"CREATE USER {quoted_account(account)} IDENTIFIED BY {literal(password)}")
         for comment, dialect in flavors.items():
             statements.append(f"{comment} {grant_statement(required_privileges(tasks, dialect), account)} */")

@@ -14,12 +14,13 @@ import pytest
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from services.shared.mysql.privileges import accounts_script
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import key_from_proto
 from tests.support.command_line import Done, primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
-from tests.support.lab.accounts import rebuild_grants
+from tests.support.lab.replication import is_replicating
 from tests.support.rebuild_hook import DatabaseHost, rebuild_hook
 from tests.support.recovery.lab_world import insert, is_writable, rows
 from tests.support.suite import Suite
@@ -75,7 +76,8 @@ async def supervised(server: LabInstance) -> AsyncIterator[None]:
 
 
 @contextlib.asynccontextmanager
-async def managed(fleet: Fleet, directory: Path, *others: LabInstance) -> AsyncIterator[Suite]:
+async def managed(fleet: Fleet, directory: Path, *others: LabInstance, withheld: str = "") -> AsyncIterator[Suite]:
+    """Run a node; MySQL has the accounts of `primacy init`, and `withheld` is then run on the primary."""
     servers, credentials = {server.endpoint: server for server in (*fleet, *others)}, fleet.credentials
     settings = {
         "PRIMACY_ALL_MYSQL_REPLICATION_USER": credentials.replication.user,
@@ -91,8 +93,11 @@ async def managed(fleet: Fleet, directory: Path, *others: LabInstance) -> AsyncI
             hook = rebuild_hook(socket.create_server(("127.0.0.1", 0)), host_at)
             settings["PRIMACY_RECOVERY_HOOKS"] = await stack.enter_async_context(hook)
         else:
+            accounts = [(f"{one.user}@%", one.password) for one in (credentials.reader, credentials.management)]
+            script = accounts_script(*accounts).split(";\n")[:-1]
             for server in (fleet.primary, *others):
-                await server.execute(*rebuild_grants(credentials))
+                await server.execute(f"DROP USER {credentials.reader.user}, {credentials.management.user}", *script)
+            await fleet.primary.execute(*filter(None, [withheld]))
         await insert(fleet.primary, 1)
         await fleet.caught_up()
         suite = await stack.enter_async_context(Suite(fleet, directory / "suite", nodes=1, settings=settings))
@@ -244,3 +249,49 @@ async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path
                 await newest(suite, pb.RECOVERY_KIND_REBUILD)
             await insert(r1, 2)
             await eventually(lambda: has_rows(r2, 1, 2), within=10)
+
+
+async def unlogged(server: LabInstance, statement: str) -> None:
+    read_only = await server.variable("super_read_only")
+    await server.execute(
+        "SET GLOBAL super_read_only = OFF",
+        "SET sql_log_bin = 0",
+        statement,
+        f"SET GLOBAL super_read_only = {read_only}",
+    )
+
+
+@pytest.mark.mysql
+async def test_withheld_privileges_are_reported_before_anything_is_changed(tmp_path: Path) -> None:
+    async with Lab() as lab:
+        p, r = fleet = await lab.deploy("p -> r")
+        async with managed(fleet, tmp_path, withheld="REVOKE CLONE_ADMIN, BACKUP_ADMIN ON *.* FROM primacy") as suite:
+
+            async def is_announced() -> bool:
+                return "a rebuild would fail" in (await run(suite, "status")).out
+
+            async def error_of_rebuild() -> str:
+                await start(suite, f"rebuild {r.endpoint}")
+                error = (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
+                assert "may be gone" not in error
+                return error
+
+            async def assert_refused(problem: str) -> None:
+                assert problem in await error_of_rebuild()
+                assert await is_replicating(r)
+                assert not [server for server in fleet if await server.query("SELECT name FROM mysql.plugin")]
+
+            await eventually(is_announced, within=30)
+            await assert_refused(f"lacks CLONE_ADMIN, BACKUP_ADMIN on {r.endpoint}")
+            await unlogged(r, "GRANT CLONE_ADMIN, BACKUP_ADMIN ON *.* TO primacy")
+            await assert_refused(f"lacks BACKUP_ADMIN on {p.endpoint}")
+            await unlogged(p, "GRANT BACKUP_ADMIN ON *.* TO primacy")
+            await unlogged(p, "REVOKE INSERT ON mysql.plugin FROM primacy")
+            await assert_refused(f"lacks INSERT on mysql.plugin on {p.endpoint}")
+            await unlogged(p, "GRANT INSERT ON mysql.plugin TO primacy")
+
+            # No check sees everything that a donor may refuse. The clone then ends before it deletes anything.
+            await p.execute("SET GLOBAL max_allowed_packet = 1048576")
+            assert "its data is unchanged" in await error_of_rebuild()
+            await insert(p, 2)
+            await eventually(lambda: has_rows(r, 1, 2), within=60, message=suite.logs)

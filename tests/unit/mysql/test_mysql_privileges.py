@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.privileges import RECOVERY_TASKS, Task, missing_privileges
+from services.shared.mysql.privileges import RECOVERY_TASKS, Task, may_install_plugins, missing_privileges
 from services.shared.topology.server import Flavor
 
 MYSQL = Dialect.for_server(Flavor.MYSQL, "8.4.3")
@@ -68,3 +68,17 @@ def test_super_covers_less_of_what_probes_read_on_newer_servers() -> None:
 
 def test_super_does_not_permit_to_end_an_applier() -> None:
     assert "SYSTEM_USER" in missing_privileges([f"GRANT SUPER ON *.* {TO}"], RECOVERY_TASKS, MYSQL)
+
+
+@pytest.mark.parametrize(
+    ("grant", "allows"),
+    [
+        ("INSERT ON `mysql`.`plugin`", True),
+        ("SELECT, INSERT, UPDATE ON *.*", True),
+        ("ALL PRIVILEGES ON `mysql`.*", True),
+        ("INSERT ON `app`.*", False),
+        ("SELECT ON `mysql`.`plugin`", False),
+    ],
+)
+def test_plugins_need_insert_on_their_table_at_any_level(grant: str, allows: bool) -> None:
+    assert may_install_plugins([f"GRANT {grant} {TO}"]) is allows

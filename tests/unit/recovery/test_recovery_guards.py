@@ -22,7 +22,7 @@ from services.recovery.core.safety.no_avoidable_loss import (
     why_only_copy,
     why_wait_for_replicas,
 )
-from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_second_writer
+from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import Durability, LossRule
@@ -31,7 +31,7 @@ from services.shared.topology.convert import key_to_proto
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
-from services.shared.topology.server import CommitWait, GroupState, MariadbGtidState, WaitCause
+from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, MariadbGtidState, WaitCause
 from tests.support.recovery.topologies import (
     NOW,
     READ,
@@ -397,3 +397,9 @@ def test_io_thread_is_not_restarted_if_that_deletes_unapplied_transactions() -> 
     assert not why_not_reconnect(stopped, P)
     assert not why_not_reconnect(replace(mariadb_replica("a", 110), executed_gtid_set="0-1-100"), P)
     assert "no longer replicates" in why_not_reconnect(PROMOTED, P)
+
+
+@pytest.mark.parametrize("state", GroupMemberState)
+def test_a_member_outside_its_group_is_never_writable(state: GroupMemberState) -> None:
+    member = replace(primary(), group=GroupState("g", state=state))
+    assert bool(why_never_writable(member)) is (state is GroupMemberState.OFFLINE)

@@ -201,6 +201,12 @@ class Recovery:
                 return step
         return None
 
+    @property
+    def begun_copy(self) -> Step | None:
+        """The newest copy of a rebuild that may have deleted data; a skipped one has not."""
+        copies = (step for step in reversed(self.steps) if step.kind is StepKind.COPY)
+        return next((copy for copy in copies if copy.state is not StepState.SKIPPED), None)
+
     def source_before(self, replica: InstanceKey | None) -> InstanceKey:
         """Return the source of a replica when it was frozen: the failed instance, or a dead replica below it."""
         frozen = self.last_step(StepKind.FREEZE, replica) if replica is not None else None

@@ -13,6 +13,8 @@ from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.returned_server import Obstacle, why_not_attach
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
+from services.shared.mysql.dialect import Dialect
+from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -32,8 +34,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if obstacle := _why_needed(server, primary, situation) or why_not_attach(server, primary, situation):
         return refused(situation, (), *obstacle)
 
-    dialect = dialect_of(server)
-    clones = not (dialect.mariadb or dialect.version < _FIRST_CLONE or situation.policy.rebuild_by_hook)
+    clones = is_cloned(dialect_of(server), situation.policy)
     if not clones and not situation.rebuild_hook:
         reason = (
             f"the copy to {server.key} needs a `rebuild` hook, see docs/how-to/rebuild.md; or restore it from a"
@@ -65,6 +66,11 @@ def plan_rebuild(situation: Situation) -> Plan:
             step_on(server, StepKind.COPY, source=donor.key, subject=situation.rebuild_hook),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
+
+
+def is_cloned(dialect: Dialect, policy: Policy) -> bool:
+    """Return whether the rebuild of a server uses the clone plugin, and not a hook."""
+    return not (dialect.mariadb or dialect.version < _FIRST_CLONE or policy.rebuild_by_hook)
 
 
 def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:

@@ -57,7 +57,7 @@ def rebuild(run: Run) -> Procedure[None]:
             raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks")
         yield from _attach(run)
     except Abort as abort:
-        if run.recovery.last_step(StepKind.COPY) is None:
+        if run.recovery.begun_copy is None:
             raise
         state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
         raise Abort(f"{abort}; {state}`primacy rebuild {server}` copies it again") from None
