@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate-raft mutants chaos faults fuzz search release-stores release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples bench simulate simulate-raft mutants chaos faults fuzz search release-stores release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -160,6 +160,9 @@ examples: setup default-lab ## Build the programs in examples/ and run them thro
 bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|analysis|probe|gtid|fleet|routing|console|alarms|sites [RUNS=10] [PROFILE=small|stock|busy|large] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry] [INSTANCES=1000,3000] [AGENT=1]
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
+
+simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [JOBS=2], or REPLAY=seed [VERBOSE=1]
+	@$(PYTHON) -m tests.simulation $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS))
 
 simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]

@@ -26,6 +26,7 @@ from services.recovery.execute.logins import LoginChecks
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.export_server import EXPORT_SERVICE_NAME, ExportServicer
+from services.recovery.integrations.hooks.caller import open_hook_channel
 from services.recovery.integrations.notifications.messages import (
     Target,
 )
@@ -150,6 +151,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
 
     ports = RecoveryPorts(
         open_channel=partial(open_channel, settings=settings),
+        open_hook_channel=partial(open_hook_channel, settings),
         set_serving=lambda serving: server.set_all_serving(serving=serving),
         add_audit_record=lambda record: server.audit_trail.add(record),
         open_executor=open_executor,

@@ -109,6 +109,7 @@ class RecoveryPorts:
     """
 
     open_channel: OpenChannel
+    open_hook_channel: OpenChannel
     set_serving: SetServing
     add_audit_record: Callable[[AuditRecord], None]
     open_executor: Callable[[NodeState, KeyPins], AbstractContextManager[Executor]]
@@ -165,7 +166,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         proxies = proxysql_of(
             settings, ports.proxysql_account, node_state, lambda: holder.live and node_state.leadership.local
         )
-        caller = HookCaller(settings, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
+        caller = HookCaller(ports.open_hook_channel, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
         stack.callback(caller.close)
         lost = LostDowntimes(
             consensus,

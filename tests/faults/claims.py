@@ -19,7 +19,7 @@ _COMMAND: Final = re.compile(
 
 
 class Violation(enum.StrEnum):
-    """The kinds that `docs/concepts/faults.md` explains."""
+    """The kinds that `docs/concepts/faults.md` and `docs/concepts/simulator.md` explain."""
 
     FALSE_NO_LOSS = enum.auto()
     LOSS_ABOVE_BOUND = enum.auto()
@@ -37,6 +37,16 @@ class Violation(enum.StrEnum):
     NEEDLESS_FAILOVER = enum.auto()
     POLICY_IGNORED = enum.auto()
     NOT_SETTLED = enum.auto()
+
+    # Only the simulator knows enough to judge these.
+    SECOND_WRITER_ENABLED = enum.auto()
+    UNFENCED_WRITER = enum.auto()
+    REWOUND_WRITER = enum.auto()
+    AVOIDABLE_LOSS = enum.auto()
+    COPY_DISCARDS_WRITES = enum.auto()
+    FOREIGN_CHANGE = enum.auto()
+    NOT_REOPENED = enum.auto()
+    CRASH = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)

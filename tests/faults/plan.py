@@ -56,7 +56,10 @@ class Policy(enum.Enum):
 
 
 class Action(enum.StrEnum):
-    """What happens to a server, to its site, or to nodes. `Nemesis` has a method for each."""
+    """What happens to a server, to its site, or to nodes.
+
+    The nemesis of real servers and that of the simulator each have a method for the actions that they draw.
+    """
 
     KILL = enum.auto()
     SHUT_DOWN = enum.auto()
@@ -69,6 +72,11 @@ class Action(enum.StrEnum):
     POWER_CUT = enum.auto()
     KILL_AHEAD = enum.auto()
     KILL_AND_RESTART = enum.auto()
+    KILL_IN_TRANSACTION = enum.auto()
+    STALL_LINK = enum.auto()
+    RETURN_EMPTY = enum.auto()
+    RETURN_FROM_SNAPSHOT = enum.auto()
+    RETURN_ELSEWHERE = enum.auto()
 
     KILL_AGENT = enum.auto()
     HANG_AGENT = enum.auto()
@@ -96,6 +104,12 @@ class Action(enum.StrEnum):
     ADD_REPLICA = enum.auto()
     PURGE_LOGS = enum.auto()
     STOP_REPLICATION = enum.auto()
+    RECOVERIES_OFF = enum.auto()
+    DOWNTIME = enum.auto()
+    RESTART_IN_DOWNTIME = enum.auto()
+    PROMOTE_WITHOUT_NODES = enum.auto()
+    MOVE_TO_OTHER_CLUSTER = enum.auto()
+    SPLIT = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:
@@ -181,7 +195,7 @@ class Plan:
         return not self.overlaps and (harmless or self.fault == Fault(Action.KILL, secondary=True))
 
 
-_POLICIES: Final = dict.fromkeys(Policy, 1) | {Policy.DEFAULT: 14, Policy.LOSSLESS: 3}
+POLICIES: Final = dict.fromkeys(Policy, 1) | {Policy.DEFAULT: 14, Policy.LOSSLESS: 3}
 _MAIN: Final = {
     Fault(Action.KILL): 9,
     Fault(Action.SHUT_DOWN): 2,
@@ -238,7 +252,7 @@ BEYOND_SEMI_SYNC_TIMEOUT_S: Final = 12.0
 def draw(seed: int) -> Plan:
     """Return the round of a seed."""
     chance = random.Random(seed)
-    fault = _weighted(chance, _MAIN)
+    fault = weighted(chance, _MAIN)
     alone = fault.action in (Action.BLIP, Action.POWER_CUT, Action.PROMOTE_BY_SQL)
     lasting = fault.action not in _ALWAYS_SHORT and chance.random() < 0.85
     hold_s = chance.uniform(1, 5) if fault.action is Action.BLIP else chance.uniform(0.1, 1.5)
@@ -247,9 +261,9 @@ def draw(seed: int) -> Plan:
     return Plan(
         seed,
         fault,
-        policy=_weighted(chance, _POLICIES),
-        background=tuple(chance.sample(_BACKGROUND, _weighted(chance, {0: 5, 1: 4, 2: 1}))),
-        overlaps=() if alone else tuple(chance.sample(_OVERLAPS, _weighted(chance, {0: 7, 1: 2, 2: 1}))),
+        policy=weighted(chance, POLICIES),
+        background=tuple(chance.sample(_BACKGROUND, weighted(chance, {0: 5, 1: 4, 2: 1}))),
+        overlaps=() if alone else tuple(chance.sample(_OVERLAPS, weighted(chance, {0: 7, 1: 2, 2: 1}))),
         hold_s=hold_s,
         lasting=lasting,
         repair=chance.random() < 0.85,
@@ -259,13 +273,13 @@ def draw(seed: int) -> Plan:
 def with_agents(plan: Plan) -> Plan:
     """Return a round with agents on all, some or no hosts, and with faults that concern them."""
     chance = random.Random(f"agents {plan.seed}")
-    plan = replace(plan, agents=_weighted(chance, {Agents.ALL: 6, Agents.SOME: 3, Agents.NONE: 1}))
+    plan = replace(plan, agents=weighted(chance, {Agents.ALL: 6, Agents.SOME: 3, Agents.NONE: 1}))
     if plan.agents is Agents.NONE:
         return plan
     if plan.fault == Fault(Action.KILL) or (
         plan.fault.action in (Action.SWITCHOVER, Action.CUT_SITE) and chance.random() < 0.4
     ):
-        action = _weighted(chance, {Action.KILL: 2, Action.KILL_AHEAD: 6, Action.KILL_AND_RESTART: 2})
+        action = weighted(chance, {Action.KILL: 2, Action.KILL_AHEAD: 6, Action.KILL_AND_RESTART: 2})
         plan = replace(plan, fault=Fault(action), hold_s=chance.uniform(0.1, 1.5))
     if plan.fault in (Fault(Action.KILL_AHEAD), Fault(Action.HANG)) and plan.lasting and chance.random() < 0.6:
         return replace(plan, in_rescue=chance.choice(_IN_RESCUE))
@@ -284,5 +298,5 @@ def series(seeds: range, *, agents: bool) -> Iterator[tuple[Layout, list[Plan]]]
         yield layout, [with_agents(draw(seed)) if agents else draw(seed) for seed in group]
 
 
-def _weighted(chance: random.Random, weights: Mapping[_T, int]) -> _T:
+def weighted(chance: random.Random, weights: Mapping[_T, int]) -> _T:
     return chance.choices(list(weights), list(weights.values()))[0]

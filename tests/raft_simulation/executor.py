@@ -30,8 +30,8 @@ from tests.raft_simulation.process import NOT_DONE, Answer, Fate, Pause, Process
 
 if TYPE_CHECKING:
     from tests.raft_simulation.node import Node
+    from tests.raft_simulation.statement_log import Instance
     from tests.raft_simulation.world import World
-    from tests.simulation.fleet import Instance
 
 MARGIN = 20 * MILLISECOND
 """What F4 wants left of the lease."""

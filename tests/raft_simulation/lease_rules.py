@@ -10,8 +10,8 @@ from tests.raft_simulation.weights import Suite
 
 if TYPE_CHECKING:
     from tests.raft_simulation.node import Node
+    from tests.raft_simulation.statement_log import Statement
     from tests.raft_simulation.world import World
-    from tests.simulation.fleet import Statement
 
 
 class LeaseRules:

@@ -44,9 +44,9 @@ from tests.raft_simulation.process import Reply
 from tests.raft_simulation.recorded_disk import RecordedDisk
 from tests.raft_simulation.recorded_store import RecordedStore
 from tests.raft_simulation.recording_vfs import can_record
+from tests.raft_simulation.statement_log import Fleet
 from tests.raft_simulation.timers import Timers
 from tests.raft_simulation.weights import Suite, draw_weights
-from tests.simulation.fleet import Fleet
 
 REAL_STORES = 1 / 20
 """Share of the seeds whose members have their real store on a real file."""

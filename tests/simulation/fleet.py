@@ -1,90 +1,187 @@
-"""Simulated MySQL instances: they record every statement they accept, and under which token."""
+"""Installs a scenario: its servers, agents, nodes, routers and applications in three sites."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+import asyncio
+import itertools
+import random
+from dataclasses import replace
+from typing import Final
 
-if TYPE_CHECKING:
-    from tests.raft_simulation.world import World
+from primacy.recovery.v1 import hook_pb2_grpc
 
-CLUSTERS = ("shop", "mail")
-INSTANCES_EACH = 2
+from services.shared.runtime.assembly import Api
+from tests.simulation.agent import Agent
+from tests.simulation.checker import Checker
+from tests.simulation.clients import Application, Router
+from tests.simulation.cluster import Cluster
+from tests.simulation.copies import RebuildHook
+from tests.simulation.coverage import Coverage
+from tests.simulation.model.data import ChannelInfo
+from tests.simulation.model.differences import RELEASES
+from tests.simulation.model.server import Origin, Server, Variables
+from tests.simulation.model.session import Account
+from tests.simulation.model.world import World
+from tests.simulation.node import REBUILD_HOOK, SITES, Installation, Node
+from tests.simulation.scenario import Scenario
+from tests.simulation.workstation import Workstation
+from tests.support.lab import parse_topology
+from tests.support.lab.topology import InstanceSpec
+from tests.support.sites import OptionFile, SemiSync
 
-
-@dataclass(slots=True)
-class Statement:
-    """One accepted statement. Times are true ones; `end` moves forward when its session is killed."""
-
-    token: int
-    begin: int
-    end: int
-    is_hold: bool
-
-
-class Instance:
-    """One server. `fences`: it lets a newer token kill the sessions of older ones (F9)."""
-
-    def __init__(self, world: World, name: str, fences: bool) -> None:
-        """Start without sessions."""
-        self.name = name
-        self._world = world
-        self._fences = fences
-        self._sessions: set[int] = set()
-        self._statements: list[Statement] = []
-        self._newest = 0
-
-    def connect(self, token: int) -> bool:
-        """Open a session under a token; False when one of a newer token is there."""
-        if not self._fences:
-            return True
-        if any(session > token for session in self._sessions):
-            return False
-        self._sessions = {token}
-        for statement in self._statements:
-            if statement.token < token:
-                statement.end = min(statement.end, self._world.now)
-        return True
-
-    def disconnect(self, token: int) -> None:
-        """Close a session."""
-        self._sessions.discard(token)
-
-    def run(self, token: int, duration: int, is_hold: bool) -> Statement | None:
-        """Accept a statement, unless its session was killed; the rules of I9 are looked at."""
-        if self._fences and token not in self._sessions:
-            return None
-        now = self._world.now
-        facts = f"{self.name}: statement of {token} after one of {self._newest}"
-        self._world.checker.must(token >= self._newest, "I9", facts)
-        self._statements = [statement for statement in self._statements if statement.end > now]
-        for other in self._statements:
-            facts = f"{self.name}: statement of {token} while one of {other.token} runs"
-            self._world.checker.must(other.token >= token, "I9", facts)
-        self._newest = token
-        made = Statement(token, now, now + duration, is_hold)
-        self._statements.append(made)
-        return made
+_OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
+_A_DAY_S: Final = 86_400.0
+_ROUTED_PAUSE_S, _STALE_PAUSE_S = 0.3, 0.7
+_START_S: Final = 20.0
 
 
 class Fleet:
-    """All clusters and their instances."""
+    """Everything that runs in a round. The first cluster is the one that faults hit."""
 
-    def __init__(self, world: World) -> None:
-        """Start with everything idle."""
-        fences = world.weights.instances_fence
-        self.clusters = CLUSTERS
-        self.instances = {
-            cluster: [Instance(world, f"{cluster}{number}:3306", fences) for number in range(INSTANCES_EACH)]
-            for cluster in CLUSTERS
-        }
+    def __init__(self, scenario: Scenario) -> None:
+        self.scenario = scenario
+        self.world = world = World(scenario.seed, scenario.wan_delay_s)
+        self.clusters: list[Cluster] = []
+        self.agents: dict[Server, Agent] = {}
+        self.checker = Checker(world, scenario.policy.acts, self.clusters, Coverage())
+        self._chance = random.Random(f"fleet {scenario.seed}")
+        self._rows = itertools.count(1)
+        self._has_own_client: list[Server] = []
+        topologies = {"shop": scenario.layout.topology} | (
+            {"mail": _OTHER_CLUSTER} if scenario.has_other_cluster else {}
+        )
+        specs = {name: parse_topology(topology) for name, topology in topologies.items()}
+        seeds = tuple(f"{primary.name}.{primary.data_center}:3306" for primary, *_ in specs.values())
+        # The heartbeats of the profile `lan` cost a third of a round's time, so few rounds have it.
+        profile = "lan" if scenario.seed % 10 == 0 and scenario.wan_delay_s < 0.01 else "wan"
+        self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
+        self.nodes = self.checker.nodes = [Node(self.installation, site) for site in SITES]
+        self.workstation = Workstation(self.installation, self.nodes)
+        for name, members in specs.items():
+            self._add_cluster(name, members)
 
-    def find(self, name: str) -> Instance:
-        """Return the instance of a name."""
-        return next(instance for group in self.instances.values() for instance in group if instance.name == name)
+    async def start(self) -> None:
+        """Start everything, and wait until each cluster is published and has had time to become healthy."""
+        world, scenario = self.world, self.scenario
+        self._serve_rebuild_hook()
+        await asyncio.sleep(0.1)  # The replicas connect.
+        for node in self.nodes:
+            node.start()
+        world.spawn(self.checker.run())
+        world.spawn(self.workstation.count_findings(self.checker.coverage))
+        is_published = await world.until(lambda: all(cluster.cluster_id for cluster in self.clusters), _START_S)
+        assert is_published, "a cluster was not published"
+        block_period = "--block-period 1s" if scenario.flaps else ""
+        options = " ".join(filter(None, (scenario.policy.value, scenario.layout.fleet_policy, block_period)))
+        await self.workstation.insist(f"policy set fleet {options}")
+        for cluster in self.clusters:
+            self._route_to(cluster)
+        if scenario.has_stale_clients:
+            world.spawn(self._keep_stale_clients(self.clusters[0]))
+        for _ in range(12):
+            await asyncio.sleep(0.5)
+            if all(self.checker.is_healthy(self.clusters[0], node) for node in self.nodes):
+                break
 
-    def disconnect(self, token: int) -> None:
-        """Close all sessions of a token."""
-        for group in self.instances.values():
-            for instance in group:
-                instance.disconnect(token)
+    def _add_cluster(self, name: str, specs: tuple[InstanceSpec, ...]) -> None:
+        servers = {spec.name: self.add_server(spec) for spec in specs}
+        primary = servers[specs[0].name]
+        self.clusters.append(Cluster(self.world, name, list(servers.values()), primary))
+        for spec in specs:
+            server = servers[spec.name]
+            server.start_s -= _A_DAY_S
+            if spec.source is not None:
+                self.attach(server, servers[spec.source], spec.delay_s)
+            elif server.variables.read_only:
+                server.variables.assign("read_only", "OFF")
+                server.origin = Origin.PRIMACY
+        if co_primary := servers.get(self.scenario.layout.co_primary):
+            self._replicate(primary, co_primary, 0)
+        for server in servers.values():  # A power cut does not undo the installation.
+            server.data.channel_history = [(0.0, server.data.channel)]
+
+    def add_server(self, spec: InstanceSpec) -> Server:
+        """Start an empty server with the option file of the layout, and perhaps an agent."""
+        scenario, layout, host = self.scenario, self.scenario.layout, f"{spec.name}.{spec.data_center}"
+        as_replica = layout.option_file is OptionFile.PER_ROLE and spec.source is not None
+        read_only, is_semi_sync = (
+            as_replica or layout.option_file is OptionFile.ALL_READ_ONLY,
+            layout.semi_sync is not SemiSync.OFF,
+        )
+        options = Variables(
+            read_only,
+            read_only,
+            source_enabled=is_semi_sync and not as_replica,
+            replica_enabled=is_semi_sync,
+            net_timeout_s=60 if layout.stock_channels else 2,
+        )
+        if layout.semi_sync is SemiSync.NO_TIMEOUT:
+            options = replace(options, timeout_s=_A_DAY_S, wait_point="AFTER_SYNC")
+        self.world.sites[host] = spec.data_center
+        server = Server(
+            self.world,
+            host,
+            11 + len(self.world.servers),
+            RELEASES[layout.flavor][spec.name in scenario.upgraded],
+            options,
+            flushes=bool(layout.sync_binlog),
+            has_filter=spec.name in scenario.filtered,
+        )
+        server.start()
+        if self._chance.random() < scenario.agents.value:
+            self.agents[server] = Agent(self.installation, server)
+            self.agents[server].start()
+        return server
+
+    def attach(self, replica: Server, source: Server, delay_s: float = 0) -> None:
+        """Make a running server without a channel a read-only replica, as a DBA does."""
+        if not replica.variables.read_only:
+            replica.origin = Origin.PRIMACY
+        replica.variables.assign("super_read_only" if replica.release.binds_administrators else "read_only", "ON")
+        replica.variables.source_enabled = False
+        self._replicate(replica, source, delay_s)
+
+    def _replicate(self, replica: Server, source: Server, delay_s: float) -> None:
+        info = ChannelInfo(source.key, 30, replica.release.retry_count, delay_s=delay_s)
+        if not self.scenario.layout.stock_channels:
+            info = replace(info, heartbeat_s=1, retry_s=1, retry_count=86_400)
+        replica.channel.configure(info)
+        replica.channel.start(receiver=True, applier=True)
+
+    def _serve_rebuild_hook(self) -> None:
+        host = REBUILD_HOOK.partition(":")[0]
+        self.world.sites[host] = "office"
+        hook = RebuildHook(self.world, self.checker)
+        api = Api("", {}, (), lambda server: hook_pb2_grpc.add_HookServiceServicer_to_server(hook, server))
+        self.installation.process_on(host).serve(REBUILD_HOOK, api)
+
+    # Applications.
+
+    def application_in(self, site: str) -> Application:
+        host = f"application.{site}"
+        self.world.sites[host] = site
+        account = Account.PRIVILEGED if self.scenario.layout.privileged_clients else Account.APPLICATION
+        return Application(self.world, host, account, self._rows, self.checker.on_acknowledged)
+
+    def _route_to(self, cluster: Cluster) -> None:
+        site = self._chance.choice(SITES)
+        application = self.application_in(site)
+        router = Router(self.world, f"application.{site}", self.nodes, cluster.cluster_id)
+        router.on_change = application.disconnect
+        self.world.spawn(application.run(router.primary, _ROUTED_PAUSE_S))
+
+    def write_directly(self, server: Server) -> None:
+        """Start an application that writes to one address for as long as the server stays in its cluster."""
+        if server not in self._has_own_client:
+            self._has_own_client.append(server)
+            key, cluster, application = (
+                server.key,
+                self.checker.cluster_of(server),
+                self.application_in(self.world.sites[server.host]),
+            )
+            self.world.spawn(application.run(lambda: key if server in cluster.members else None, _STALE_PAUSE_S))
+
+    async def _keep_stale_clients(self, cluster: Cluster) -> None:
+        while True:
+            self.write_directly(primary := cluster.rightful)
+            await self.world.until(lambda: cluster.rightful is not primary)

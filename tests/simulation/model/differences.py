@@ -11,21 +11,27 @@ from services.shared.topology.server import Flavor
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """One version of a server.
+    """One version of a server. The tests are in `tests/contract/test_contract_server_model.py`.
 
     Attributes:
-        binds_administrators: It has `super_read_only`; otherwise privileged accounts write despite `read_only`.
-        shows_waiting_commits: Its position includes the commits that wait for an acknowledgement.
-        kill_ends_wait: A killed session stops waiting for an acknowledgement.
-        shutdown_acknowledges: A normal shutdown reports success to the clients of waiting commits.
-        falls_back_at_once: If it is not to wait without replicas, it reports a fallback as soon as it lacks them.
-        keeps_relay_log: The relay log survives a restart, and a start of both threads.
-        logs_filtered: It logs an empty transaction in place of one that a filter excludes.
-        syncs_channel: A change of its channel survives a power cut.
-        failed_set_counts: `read_only` counts as set by a statement even if that statement fails.
-        wait_point: The default of `rpl_semi_sync_source_wait_point`.
-        retry_count: The default number of attempts to connect to a source.
-        fatal_error: The error of an IO thread whose source cannot send what it lacks.
+        binds_administrators: It has `super_read_only`; otherwise privileged accounts write despite `read_only`. See
+            `test_binds_administrators`.
+        shows_waiting_commits: Its position includes the commits that wait for an acknowledgement. See
+            `test_shows_waiting_commits`.
+        kill_ends_wait: A killed session stops waiting for an acknowledgement. See `test_kill_ends_wait`.
+        shutdown_acknowledges: A normal shutdown reports success to the clients of waiting commits. See
+            `test_shutdown_acknowledges`.
+        falls_back_at_once: If it is not to wait without replicas, it reports a fallback as soon as it lacks them. See
+            `test_falls_back_at_once`.
+        keeps_relay_log: The relay log survives a restart, and a start of both threads. See `test_keeps_relay_log`.
+        logs_filtered: It logs an empty transaction in place of one that a filter excludes. See `test_logs_filtered`.
+        syncs_channel: A change of its channel survives a power cut. Not tested: the lab cannot cut the power of a disk.
+        failed_set_counts: `read_only` counts as set by a statement even if that statement fails. See
+            `test_failed_set_counts`.
+        wait_point: The default of `rpl_semi_sync_source_wait_point`. See `test_wait_point`.
+        retry_count: The default number of attempts to connect to a source. See `test_retry_count`; MariaDB does not
+            report it, so its value is the default of `--master-retry-count`.
+        fatal_error: The error of an IO thread whose source cannot send what it lacks. See `test_fatal_error`.
     """
 
     flavor: Flavor

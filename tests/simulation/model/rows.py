@@ -10,7 +10,7 @@ from services.discovery.core.replica_reports import Row, Rows
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.server import WaitCause
 from tests.simulation.model.data import Gtids, Transaction, newest_by_writer
-from tests.simulation.model.server import PORT, Server
+from tests.simulation.model.server import PORT, Server, Variables
 
 REPLICATION_USER: Final = "replication"
 _FILTERED: Final = "reports"
@@ -186,9 +186,21 @@ def _binary_log(server: Server) -> Rows:
     return [{"File": end.file, "Position": end.position}]
 
 
-def semi_sync_variables(server: Server) -> dict[str, object]:
-    """Return the semi-synchronous variables under the names that a server has for them."""
-    variables, (source, replica) = server.variables, server.release.dialect.semi_sync_words
+def startup_options(server: Server) -> tuple[str, ...]:
+    """Return what MySQL has persisted; MariaDB shows the values that no statement has changed since its start."""
+    if not server.release.mariadb:
+        return tuple(f"{name}={value}" for name, value in server.data.persisted.items())
+
+    def of(variables: Variables) -> dict[str, object]:
+        own = {"read_only": variables.read_only, "slave_net_timeout": int(variables.net_timeout_s)}
+        return _semi_sync_variables(server, variables) | own
+
+    now = of(server.variables)
+    return tuple(f"{name}={_shown(value)}" for name, value in of(server.option_file).items() if value == now[name])
+
+
+def _semi_sync_variables(server: Server, variables: Variables) -> dict[str, object]:
+    source, replica = server.release.dialect.semi_sync_words
     values: dict[str, object] = {
         f"{source}_enabled": variables.source_enabled,
         f"{replica}_enabled": variables.replica_enabled,
@@ -232,13 +244,13 @@ def _settings(server: Server) -> Rows:
     return _named(values)
 
 
-def shown(value: object) -> str:
+def _shown(value: object) -> str:
     """Return a value as `SHOW VARIABLES` has it."""
     return "ON" if value is True else "OFF" if value is False else str(value)
 
 
 def _named(values: Mapping[str, object]) -> Rows:
-    return [{"Variable_name": name, "Value": shown(value)} for name, value in values.items()]
+    return [{"Variable_name": name, "Value": _shown(value)} for name, value in values.items()]
 
 
 _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
@@ -250,7 +262,7 @@ _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "filters": _filters,
     "replicas": _replicas,
     "binary_log": _binary_log,
-    "semi_sync": lambda server: _named(semi_sync_variables(server)),
+    "semi_sync": lambda server: _named(_semi_sync_variables(server, server.variables)),
     "status": _status,
     "settings": _settings,
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import uuid
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -91,8 +91,10 @@ class Server:
         option_file: The variables at a start.
         flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
         has_filter: Its option file has `replicate_ignore_db = reports`.
+        has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
         gate_until_s: Until then its agent refuses all new connections except those of primacy.
+        offer: The transactions that its agent serves for a rescue.
         process_id: Counts its starts.
         boot_id: Counts the starts of its host.
         has_written: This process has logged a transaction of a client.
@@ -112,8 +114,11 @@ class Server:
     has_filter: bool = False
     running: bool = False
     hung: bool = False
+    is_shutting_down: bool = False
+    has_lost_data: bool = False
     stalled: WaitCause | None = None
     gate_until_s: float = 0.0
+    offer: Sequence[Transaction] = ()
     process_id: int = 0
     boot_id: int = 0
     start_s: float = 0.0
@@ -168,7 +173,7 @@ class Server:
 
     def kill(self) -> None:
         """End the process at once."""
-        self.running = self.hung = False
+        self.running = self.hung = self.is_shutting_down = False
         for task in self._tasks:
             task.cancel()
         for session in list(self.sessions):
@@ -178,6 +183,7 @@ class Server:
 
     async def shut_down(self) -> None:
         """End the process normally."""
+        self.is_shutting_down = True
         if self.release.shutdown_acknowledges:
             self.variables.source_enabled = False
             self.world.changed()
@@ -190,6 +196,7 @@ class Server:
         self.boot_id, self.gate_until_s = self.boot_id + 1, 0.0
         self.data.discard_relay_log()
         if not self.flushes and self.data.files:
+            self.has_lost_data = True
             self.data.lose_transactions(self.world.now_s - _UNFLUSHED_S, self.server_id)
         if not self.release.syncs_channel:
             self.data.lose_channel_changes(self.world.now_s - _DIRTY_S)

@@ -7,7 +7,7 @@ import enum
 import errno
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable, StatementFailed
 from services.shared.topology.key import InstanceKey
@@ -63,6 +63,12 @@ class Session:
     lock: Lock | None = None
     waiting: tuple[WaitCause, float] | None = None
     on_end: Callable[[], None] | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     @property
     def is_application(self) -> bool:

@@ -1,17 +1,17 @@
-"""What all parts of a simulation share: virtual time, the network between hosts, and the timeline."""
+"""What all parts of a simulation share: the loop, the network between hosts, and the timeline."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
-import gc
 import random
-import selectors
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from tests.simulation.model.loop import START_S, VirtualLoop
 
 if TYPE_CHECKING:
     from services.shared.topology.key import InstanceKey
@@ -19,47 +19,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-START_S: Final = 100_000.0
-"""The clock at the start of a round. Servers have been running for longer than any limit of the product."""
 _EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
 _LAN_S: Final = 0.0002
-
-
-class _Time(selectors.DefaultSelector):
-    """Instead of waiting for files, it moves the clock to the next timer."""
-
-    now_s = START_S
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        assert timeout is not None, "every task waits, and no timer is set"
-        if timeout:
-            self.now_s += timeout + 1e-9  # Rounding must not leave the clock just before the timer.
-        return []
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop without I/O, whose clock jumps to the next timer when no task can run."""
-
-    def __init__(self) -> None:
-        self._time = _Time()
-        super().__init__(self._time)
-
-    def time(self) -> float:
-        return self._time.now_s
-
-    def run_in_executor(self, *_: Any) -> Any:  # type: ignore[override]
-        raise AssertionError("a thread would run in real time")
-
-
-def run_virtually(work: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that runs in virtual time."""
-    # The collector closes abandoned generators, at moments that depend on what the process has allocated before.
-    gc.disable()
-    try:
-        with asyncio.Runner(loop_factory=VirtualLoop, debug=False) as runner:
-            return runner.run(work)
-    finally:
-        gc.enable()
 
 
 class World:
@@ -78,15 +39,15 @@ class World:
         self.servers: list[Server] = []
         self.timeline: list[tuple[float, str]] = []
         self.crashes: list[BaseException] = []
-        self._loop = asyncio.get_running_loop()
+        self.loop = cast(VirtualLoop, asyncio.get_running_loop())
         self._wan_delay_s = wan_delay_s
         self._cuts: Counter[str | tuple[str, str]] = Counter()
         self._waiting: dict[asyncio.Future[bool], Callable[[], object]] = {}
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
 
     @property
     def now_s(self) -> float:
-        return self._loop.time()
+        return self.loop.now_s
 
     def time_of(self, moment_s: float) -> datetime:
         """Return the wall time of a moment."""
@@ -105,30 +66,23 @@ class World:
 
     def spawn(self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
         """Start a task that no other one awaits; an exception in it counts as a crash."""
-        task = self._loop.create_task(work, context=context)
-        self._tasks[task] = None
+        task = self.loop.create_task(work, context=context)
+        self._tasks.add(task)
         task.add_done_callback(self._ended)
         return task
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
-        del self._tasks[task]
+        self._tasks.remove(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self.crashes.append(error)
-
-    async def end(self) -> None:
-        """Cancel all tasks, in the order of their creation."""
-        while self._tasks:
-            for task in self._tasks:
-                task.cancel()
-            await asyncio.sleep(0.001)
 
     async def until(self, condition: Callable[[], object], timeout_s: float | None = None) -> bool:
         """Wait until a condition holds after a call of `changed`; return False at the timeout."""
         if condition():
             return True
-        future: asyncio.Future[bool] = self._loop.create_future()
+        future: asyncio.Future[bool] = self.loop.create_future()
         self._waiting[future] = condition
-        timer = None if timeout_s is None else self._loop.call_later(timeout_s, _resolve, future, False)
+        timer = None if timeout_s is None else self.loop.call_later(timeout_s, _resolve, future, False)
         try:
             return await future
         finally:
@@ -158,8 +112,10 @@ class World:
 
     def delay_s(self, host: str, peer: str) -> float:
         """Return the time of one packet, which varies by a fifth."""
-        is_local = self.sites.get(host) == self.sites.get(peer)
-        return (_LAN_S + (0 if is_local else self._wan_delay_s)) * (0.9 + 0.2 * self.chance.random())
+        return self.least_delay_s(host, peer) * (1 + 0.2 * self.chance.random())
+
+    def least_delay_s(self, host: str, peer: str) -> float:
+        return _LAN_S + (0 if self.sites.get(host) == self.sites.get(peer) else self._wan_delay_s)
 
     @contextmanager
     def cut(self, what: str | tuple[str, str]) -> Iterator[None]:

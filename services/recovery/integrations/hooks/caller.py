@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import cached_property
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -44,6 +45,8 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.trace import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
 from services.recovery.ports import CallHook
+from services.shared.runtime.assembly import OpenChannel
+from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import transport_message
@@ -185,15 +188,17 @@ def _with_output(how: str, output: bytes) -> str:
     return f"{how}: {lines}" if lines else how
 
 
-_OPTIONS: Final = (("grpc.enable_retries", 0),)
+def open_hook_channel(settings: ServiceSettings, endpoint: str) -> grpc.aio.Channel:
+    """Return a channel that repeats no call by itself: the hook's configuration decides that."""
+    return open_channel(endpoint, settings, (("grpc.enable_retries", 0),))
 
 
 async def call_service(
-    endpoint: str, event: pb.HookEvent, timeout: timedelta, settings: ServiceSettings, trace: Mapping[str, str]
+    endpoint: str, event: pb.HookEvent, timeout: timedelta, connect: OpenChannel, trace: Mapping[str, str]
 ) -> HookOutcome:
     """Send an event to a service; return its answer, or an error after the timeout."""
-    started = time.monotonic()
-    async with open_channel(endpoint, settings, _OPTIONS) as channel:
+    started = monotonic_s()
+    async with connect(endpoint) as channel:
         stub = hook_pb2_grpc.HookServiceStub(channel)
         try:
             answer: pb.RunHookResponse = await stub.RunHook(
@@ -205,7 +210,7 @@ async def call_service(
         except grpc.aio.AioRpcError as error:
             end_if_cancelled()
             return HookOutcome(False, last_lines(f"{endpoint}: {transport_message(error)}".encode()))
-    elapsed_ms = (time.monotonic() - started) * 1000
+    elapsed_ms = (monotonic_s() - started) * 1000
     return HookOutcome(True, _with_output(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
 
 
@@ -217,7 +222,11 @@ class WebPoster:
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="webhook")
-        self._tls = ssl.create_default_context()
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        """Loading the system's authorities takes 15 ms, and most nodes have no such hook."""
+        return ssl.create_default_context()
 
     async def post(self, url: str, headers: Mapping[str, str], body: bytes, timeout: timedelta) -> HookOutcome:
         connection = self._connection(url, timeout)
@@ -281,7 +290,7 @@ class HookCaller:
 
     def __init__(
         self,
-        settings: ServiceSettings,
+        connect: OpenChannel,
         term: Callable[[], int],
         counted: Callable[[CallHook], CallHook] = lambda call: call,
         configured: Callable[[], Hooks] = lambda: NO_HOOKS,
@@ -290,7 +299,7 @@ class HookCaller:
         self._configured = configured
         self.call: Final = counted(self._call)
         """Calls a hook and returns its result, within the hook's timeout."""
-        self._settings = settings
+        self._connect = connect
         self._term = term
         self._web = WebPoster()
 
@@ -315,7 +324,7 @@ class HookCaller:
                 variables = variables_of(call, self._term(), os.environ, environment)
                 return await run_program(substituted(argv, call.facts), variables, timeout)
             case CallService(endpoint):
-                return await call_service(endpoint, event_to_proto(call, self._term()), timeout, self._settings, trace)
+                return await call_service(endpoint, event_to_proto(call, self._term()), timeout, self._connect, trace)
             case PostEvent(url, headers):
                 event = event_to_proto(call, self._term())
                 body = MessageToJson(event, preserving_proto_field_name=True, indent=None).encode()

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,7 @@ from services.recovery.core.lease import nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.integrations.hooks.caller import HookCaller
+from services.recovery.integrations.hooks.caller import HookCaller, open_hook_channel
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.key import InstanceKey
@@ -48,7 +49,7 @@ SHORT = timedelta(milliseconds=300)
 
 @pytest.fixture
 async def caller() -> AsyncIterator[HookCaller]:
-    made = HookCaller(RecoverySettings(), lambda: 9)
+    made = HookCaller(partial(open_hook_channel, RecoverySettings()), lambda: 9)
     yield made
     made.close()
 

@@ -1,0 +1,364 @@
+"""Judges what primacy does and claims by the truth of the model. `docs/concepts/simulator.md` lists the violations.
+
+The invariants are checked at each operation, copy, publication and acknowledged write, and the claims of a recovery
+when its record is closed. Conditions that must not last are sampled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from primacy.recovery.v1 import health_pb2
+
+from services.consensus.api.convert import recovery_to_proto
+from services.consensus.core.state.directory import PublishedPrimary
+from services.consensus.core.state.machine import Machine
+from services.recovery.core import operations as op
+from services.recovery.core.model.plan import LossState
+from services.recovery.core.model.recovery import AUTOMATIC, Recovery
+from services.recovery.core.model.step import RecoveryState
+from services.recovery.messages.convert import record_from_proto
+from services.shared.mysql.gtid import GtidFormatError, MariadbGtidSet, MysqlGtidSet
+from services.shared.runtime.nodes import Service
+from services.shared.topology.key import InstanceKey
+from tests.faults.claims import Violation
+from tests.simulation.cluster import Cluster, Write, has_waiting_write
+from tests.simulation.coverage import Coverage
+from tests.simulation.model.data import Data, Transaction
+from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.session import Account, Session
+from tests.simulation.model.world import World
+from tests.simulation.node import Node
+
+_SAMPLE_S: Final = 0.5
+_EVIDENCE_S: Final = 20.0
+"""How long a claim may be out of date, or a stray writer go unfenced: the longest pause between two probes of a dead
+server, and a margin."""
+_FAILOVER_S: Final = 15.0
+_MOST_RECORDS: Final = 1500
+_COMMIT_S: Final = 12.0
+_WRITING_S: Final = 3.0
+"""A server that has acknowledged a write within this time counts as a writer."""
+_NOTICE_S: Final = 0.5
+"""A guard cannot know what has changed this shortly before an operation."""
+
+
+@dataclass(slots=True)
+class _Promotion:
+    """A publication by a recovery: the writes that it has given up, and the server that it has replaced."""
+
+    lost: list[Write]
+    replaced: Server | None
+    process_id: int
+    is_proven_lossless: bool = False
+
+
+@dataclass(eq=False)
+class Checker:
+    """The judge of one round.
+
+    Attributes:
+        is_allowed_to_act: The mode of the policy is `act`.
+        violations: The first evidence of each kind.
+        hands_off_count: Downtimes and switches with which an operator keeps primacy from acting now.
+        last_fault_s: When a fault last began or ended.
+    """
+
+    world: World
+    is_allowed_to_act: bool
+    clusters: list[Cluster]
+    coverage: Coverage
+    nodes: Sequence[Node] = ()
+    violations: dict[Violation, str] = field(default_factory=dict)
+    hands_off_count: int = 0
+    last_fault_s: float = 0.0
+    open_recoveries: dict[str, None] = field(default_factory=dict)
+    _applied_index: int = 0
+    _closed: set[str] = field(default_factory=set)
+    _record_count: int = 0
+    _promotions: dict[str, _Promotion] = field(default_factory=dict)
+    _since_s: dict[Hashable, float] = field(default_factory=dict)
+    _written_s: dict[Server, float] = field(default_factory=dict)
+
+    def violate(self, violation: Violation, evidence: str) -> None:
+        if violation not in self.violations:
+            self.violations[violation] = evidence
+            self.world.note(f"VIOLATION {violation}: {evidence}")
+
+    def cluster_of(self, server: Server) -> Cluster:
+        return next(cluster for cluster in self.clusters if server in cluster.members)
+
+    # Writes.
+
+    def on_acknowledged(self, server: Server, transaction: Transaction) -> None:
+        cluster, row = self.cluster_of(server), transaction.row
+        assert row is not None
+        is_published, now_s = server is cluster.published, self.world.now_s
+        cluster.writes[row] = Write(
+            transaction, server, server.process_id, now_s, is_published, server.is_shutting_down
+        )
+        self._written_s[server] = now_s
+        if server is cluster.rightful and not cluster.lacking_on(server):
+            cluster.owed.add(row)
+        elif server is not cluster.rightful and server.origin is not Origin.PERSON and not server.is_shutting_down:
+            for promotion in list(self._promotions.values())[-1:]:
+                is_same = (promotion.replaced, promotion.process_id) == (server, server.process_id)
+                if is_same and promotion.is_proven_lossless and row not in cluster.rightful.data.rows:
+                    self.violate(Violation.FALSE_NO_LOSS, f"{server} acknowledges a write after it was replaced")
+
+    def on_promoted_by_hand(self, server: Server) -> None:
+        """Record the decision of a person, who thereby gives up what the server lacks."""
+        cluster = self.cluster_of(server)
+        cluster.rightful = server
+        cluster.owed &= server.data.rows
+
+    # Changes by primacy.
+
+    def before_operation(self, session: Session, operation: op.Operation, recovery: Recovery | None) -> None:
+        server, cluster = session.server, self.cluster_of(session.server)
+        if recovery is None:
+            return
+        is_automatic = recovery.started_by == AUTOMATIC
+        if not self.is_allowed_to_act and is_automatic:
+            self.violate(Violation.POLICY_IGNORED, f"a {recovery.kind.value} changes {server}")
+        others = (other for other in self.clusters if other is not cluster and other.cluster_id == recovery.cluster_id)
+        if cluster.cluster_id and (other := next(others, None)) is not None:
+            evidence = f"a {recovery.kind.value} of {other.name} changes {server}, a member of {cluster.name}"
+            self.violate(Violation.FOREIGN_CHANGE, evidence)
+        elif operation.enables_writes and server.variables.read_only:
+            self._before_writes(cluster, server, recovery, is_automatic=is_automatic)
+
+    def _before_writes(self, cluster: Cluster, server: Server, recovery: Recovery, *, is_automatic: bool) -> None:
+        self.observe()
+        age_s = self.world.now_s - self.world.moment_of(recovery.start_time) if recovery.start_time else 0
+        known = [member for member in cluster.members if member is not server and member not in cluster.strays]
+        steady = [member for member in known if self._duration_s(("reachable", member)) > age_s + _NOTICE_S]
+        for member in steady:
+            if self._duration_s(("writable", member)) > _NOTICE_S and not member.channel.replicates:
+                self.violate(Violation.SECOND_WRITER_ENABLED, f"{server} is made writable beside {member}")
+            if recovery.target is None and (rows := cluster.lacking_on(server) & member.data.rows):
+                is_chosen = member is cluster.rightful and member is not cluster.published
+                evidence = f"{server} is made writable without {len(rows)} acknowledged writes that {member} has"
+                self.violate(Violation.SECOND_PROMOTION if is_chosen else Violation.AVOIDABLE_LOSS, evidence)
+        old = cluster.published
+        is_sound = old is cluster.rightful and old is not server and not cluster.lacking_on(old)
+        if is_sound and is_automatic and self._duration_s(("in service", old)) > age_s + 0.05:
+            self.violate(Violation.NEEDLESS_FAILOVER, f"{old} is replaced, although it was in service before")
+
+    def before_copy(self, server: Server, copy: Data) -> None:
+        cluster = self.cluster_of(server)
+        cluster.strays = [stray for stray in cluster.strays if stray is not server]
+        only_here = (cluster.owed & server.data.rows) - copy.rows
+        for member in cluster.members:
+            only_here -= member.data.rows if member is not server else set()
+        if only_here:
+            self.violate(Violation.COPY_DISCARDS_WRITES, f"{server} has the last copy of {len(only_here)} writes")
+            cluster.destroyed |= only_here
+
+    # The replicated state.
+
+    def on_applied(self, machine: Machine) -> None:
+        if machine.mark.applied_index <= self._applied_index:
+            return
+        since, self._applied_index = self._applied_index, machine.mark.applied_index
+        for primary in machine.directory.changed_since(since):
+            self._on_published(primary)
+        for record in machine.journal.changed_since(since):
+            self._record_count += 1
+            if record.is_open:
+                self.open_recoveries[record.recovery_id] = None
+            elif record.recovery_id not in self._closed:
+                self._closed.add(record.recovery_id)
+                self.open_recoveries.pop(record.recovery_id, None)
+                self._on_closed(record_from_proto(recovery_to_proto(record)).recovery)
+        if self.is_runaway:
+            self.violate(Violation.NOT_SETTLED, f"recoveries were recorded {_MOST_RECORDS} times in one round")
+        self.world.changed()
+
+    @property
+    def is_runaway(self) -> bool:
+        return self._record_count >= _MOST_RECORDS
+
+    def _on_published(self, primary: PublishedPrimary) -> None:
+        endpoint = InstanceKey(primary.host, primary.port)
+        server = self.world.server_at(endpoint)
+        cluster = next((cluster for cluster in self.clusters if cluster.cluster_id == primary.cluster_id), None)
+        if cluster is None and server is not None and not self.cluster_of(server).cluster_id:
+            cluster = self.cluster_of(server)
+        if cluster is None or (cluster.epoch, cluster.endpoint) == (primary.epoch, endpoint):
+            return
+        self.world.note(f"  published {endpoint.host}{'' if primary.recovery_id else ' without a recovery'}")
+        replaced = cluster.published
+        cluster.cluster_id, cluster.endpoint, cluster.epoch = primary.cluster_id, endpoint, primary.epoch
+        if server is None or server not in cluster.members:
+            return
+        lost = [cluster.writes[row] for row in sorted(cluster.owed - server.data.rows)]
+        cluster.rightful = server
+        cluster.strays = [stray for stray in cluster.strays if stray is not server]
+        if primary.recovery_id:
+            self._promotions[primary.recovery_id] = _Promotion(lost, replaced, replaced.process_id if replaced else 0)
+        elif rows := cluster.lacking_on(server):
+            self.violate(Violation.SILENT_LOSS, f"{server} is published without {len(rows)} acknowledged writes")
+        cluster.owed &= server.data.rows
+
+    def _on_closed(self, recovery: Recovery) -> None:
+        loss, promotion = recovery.loss, self._promotions.get(recovery.recovery_id)
+        successor = f" -> {recovery.successor.host}" if promotion and recovery.successor else ""
+        claim = f", loss {loss.state.value}" if promotion and loss else ""
+        error = f": {recovery.error[:160]}" if recovery.error else ""
+        self.world.note(
+            f"  {recovery.kind.value} of {recovery.failed.host}{successor}: {recovery.state.value}{claim}{error}"
+        )
+        self.coverage.count_recovery(recovery)
+        if promotion is not None and loss is not None and loss.state is not LossState.UNKNOWN:
+            promotion.is_proven_lossless = loss.state is LossState.PROVEN_NONE
+            claimed = [write for write in promotion.lost if write.was_published and not write.in_shutdown]
+            if unstated := len(claimed) - len(_among(claimed, loss.gtid_set)):
+                violation = Violation.FALSE_NO_LOSS if promotion.is_proven_lossless else Violation.LOSS_ABOVE_BOUND
+                self.violate(violation, f"{unstated} acknowledged writes are missing, although {loss.proof}")
+        if promotion is not None and recovery.state is RecoveryState.SUCCEEDED:
+            self.world.spawn(self._check_success(recovery))
+        former = self.world.server_at(recovery.failed)
+        if recovery.extra is not None and recovery.extra.never_acknowledged and former is not None:
+            writes = self.cluster_of(former).writes
+            logged = (writes[entry.row] for entry in former.data.history if entry.row in writes)
+            if seen := _among(logged, recovery.extra.never_acknowledged):
+                evidence = f"{len(seen)} acknowledged writes of {former} are reported as never acknowledged"
+                self.violate(Violation.FALSE_NO_LOSS, evidence)
+
+    async def _check_success(self, recovery: Recovery) -> None:
+        """After "succeeded", applications commit, unless another fault has come."""
+        assert recovery.start_time is not None
+        assert recovery.successor is not None
+        closed_s = self.world.now_s
+        await asyncio.sleep(_COMMIT_S)
+        primary = self.world.server_at(recovery.successor)
+        is_undisturbed = self.last_fault_s < self.world.moment_of(recovery.start_time)
+        if primary and is_undisturbed and has_waiting_write(primary) and self._written_s.get(primary, 0) < closed_s:
+            self.violate(Violation.FALSE_SUCCESS, f"no write has completed on {primary} after its promotion")
+
+    # Promises of the verdict.
+
+    def is_healthy(self, cluster: Cluster, node: Node) -> bool:
+        """Return whether a node calls a cluster healthy."""
+        health = node.recovery.health.clusters.get(cluster.cluster_id) if node.recovery else None
+        return node.runs(Service.RECOVERY) and health is not None and health.verdict == health_pb2.VERDICT_HEALTHY
+
+    def expect_failover(self, cluster: Cluster) -> None:
+        """Call this before the primary ends or falls silent: if the cluster is healthy, it must get another one."""
+        is_settled = self.world.now_s - self.last_fault_s > _COMMIT_S and not self.hands_off_count
+        if is_settled and self.is_allowed_to_act and all(self.is_healthy(cluster, node) for node in self.nodes):
+            self.world.spawn(self._check_failover(cluster, cluster.published, self.world.now_s))
+
+    async def _check_failover(self, cluster: Cluster, failed: Server | None, fault_s: float) -> None:
+        await asyncio.sleep(_FAILOVER_S)
+        if self.last_fault_s < fault_s + 0.1:
+            self.coverage.count("claims", "failover")
+            if cluster.published is failed:
+                self.violate(Violation.NO_FAILOVER, f"{failed} was not replaced, although the cluster was healthy")
+
+    # Conditions that must not last.
+
+    def on_fault(self) -> None:
+        """Call this when a fault has begun or ended."""
+        self.last_fault_s = self.world.now_s
+        for cluster in self.clusters:
+            cluster.note_destroyed()
+        self.observe()
+
+    def observe(self) -> None:
+        for server in self.world.servers:
+            hosts = [node.host for node in self.nodes] + [member.host for member in self.cluster_of(server).members]
+            is_linked = all(self.world.is_open(host, server.host) for host in hosts if host in self.world.sites)
+            is_reachable = server.runs and not server.stalled and is_linked
+            self._lasts(("reachable", server), is_reachable)
+            has_started_read_only = server.origin is Origin.START and server.variables.read_only
+            self._lasts(("in service", server), is_reachable and not has_started_read_only)
+            self._lasts(("writable", server), server.runs and server.admits(Account.APPLICATION))
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(_SAMPLE_S)
+            self.observe()
+            for cluster in self.clusters:
+                if cluster.cluster_id:
+                    self._sample_writers(cluster)
+                    self._sample_verdicts(cluster)
+
+    def _lasts(self, condition: Hashable, holds: object) -> bool:
+        """Record whether a condition holds; return whether it has done so for longer than evidence may take."""
+        if holds:
+            self._since_s.setdefault(condition, self.world.now_s)
+        else:
+            self._since_s.pop(condition, None)
+        return self._duration_s(condition) > _EVIDENCE_S
+
+    def _duration_s(self, condition: Hashable) -> float:
+        return self.world.now_s - self._since_s.get(condition, self.world.now_s + 1)
+
+    def _may_act_on(self, server: Server) -> bool:
+        """Return whether primacy is allowed and able to change a server."""
+        leader = next((node for node in self.nodes if node.leads and all(map(node.runs, Service))), None)
+        is_allowed = self.is_allowed_to_act and not self.hands_off_count
+        return is_allowed and leader is not None and self.world.is_open(leader.host, server.host)
+
+    def _is_writing(self, server: Server) -> bool:
+        return self.world.now_s - self._written_s.get(server, 0) < _WRITING_S
+
+    def _sample_writers(self, cluster: Cluster) -> None:
+        for server in cluster.members:
+            is_unchecked = self._is_writing(server) and self._may_act_on(server) and server.origin is not Origin.PERSON
+            is_known = server is cluster.published or server not in cluster.strays
+            if self._lasts(("stray", server), is_unchecked and is_known and server is not cluster.rightful):
+                violation = Violation.TWO_WRITERS if self._is_writing(cluster.rightful) else Violation.UNFENCED_WRITER
+                self.violate(violation, f"{server} acknowledges writes, although {cluster.rightful} has replaced it")
+            lacking = cluster.lacking_on(server) if server is cluster.rightful else ()
+            if self._lasts(("rewound", server), is_unchecked and lacking):
+                evidence = f"{server} acknowledges writes without {len(lacking)} earlier ones that other members have"
+                self.violate(Violation.REWOUND_WRITER, evidence)
+
+    def _sample_verdicts(self, cluster: Cluster) -> None:
+        healthy = [node for node in self.nodes if self.is_healthy(cluster, node) and not self.hands_off_count]
+        defect = next(cluster.defects(), "") if healthy else ""
+        for node in self.nodes:
+            if self._lasts(("healthy", cluster, node), defect and node in healthy):
+                self.violate(Violation.FALSE_HEALTHY, f"{node} calls {cluster.name} healthy, but {defect}")
+
+    # After the faults.
+
+    def check_reopened(self, cluster: Cluster) -> None:
+        """A primary that is read-only only because it has restarted, and has lost nothing, needs no operator."""
+        primary = cluster.published
+        if primary is not cluster.rightful or not self._may_act_on(primary) or cluster.lacking_on(primary):
+            return
+        has_rival = any(member.admits(Account.APPLICATION) for member in cluster.members if member.runs)
+        is_intact = primary not in cluster.strays and not cluster.destroyed and not primary.has_lost_data
+        if primary.runs and primary.origin is Origin.START and is_intact and not has_rival:
+            self.violate(Violation.NOT_REOPENED, f"{primary} is still read-only from its restart")
+
+    def check_whole(self, cluster: Cluster) -> None:
+        """After the remedies, the cluster is whole, and has every write that it owes."""
+        if defects := "; ".join(cluster.defects()):
+            self.violate(Violation.USELESS_REMEDY, f"after all remedies, {defects}")
+        elif cluster.published is not None and (rows := cluster.lacking_on(cluster.published)):
+            self.violate(Violation.SILENT_LOSS, f"{len(rows)} acknowledged writes are missing, and no record says so")
+
+
+def _among(writes: Iterable[Write], gtid_set: str) -> list[Write]:
+    """Return the writes whose transactions are in a set; all, if the record has only a part of it."""
+    writes = list(writes)
+    with suppress(GtidFormatError):
+        return [write for write in writes if _contains(gtid_set, write)]
+    return writes
+
+
+def _contains(gtid_set: str, write: Write) -> bool:
+    transaction = write.transaction
+    if write.server.release.mariadb:
+        own = MariadbGtidSet.parse(f"{transaction.mariadb_gtid}-{transaction.number}")
+        return own <= MariadbGtidSet.parse(gtid_set)
+    return MysqlGtidSet.parse(f"{transaction.server_uuid}:{transaction.number}") <= MysqlGtidSet.parse(gtid_set)

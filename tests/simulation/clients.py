@@ -1,0 +1,125 @@
+"""Applications, and the router through which they find the primary."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from services.gateway.clusters import Standing
+from services.gateway.http import Request
+from services.gateway.routing import ROUTES
+from services.shared.mysql.errors import MysqlError
+from services.shared.runtime.nodes import Service
+from services.shared.topology.key import InstanceKey
+from tests.simulation.model.data import Transaction
+from tests.simulation.model.server import Server
+from tests.simulation.model.session import Account, Session, connect
+from tests.simulation.model.world import World
+from tests.simulation.node import Node
+
+_TIMEOUT_S: Final = 4.0
+_CONNECT_S: Final = 1.0
+_STANDINGS: Final = list(Standing)
+"""In the order in which they decide within an epoch: see "The stream of routes" in `docs/reference/http.md`."""
+_WRITABLE: Final = (Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
+
+
+class _Report(NamedTuple):
+    expire_s: float
+    epoch: int
+    standing: Standing
+    primary: InstanceKey
+
+
+class Router:
+    """HAProxy with primacy's script, for the writes of one cluster: it reads the routes of all real gateways."""
+
+    def __init__(self, world: World, host: str, nodes: Sequence[Node], cluster_id: str) -> None:
+        self._world = world
+        self._host = host
+        self._request = Request("GET", f"{ROUTES}{cluster_id}", f"{ROUTES}{cluster_id}")
+        self._reports: dict[Node, _Report] = {}
+        self._route: _Report | None = None
+        self.on_change: Callable[[], None] = lambda: None
+        for node in nodes:
+            world.spawn(self._follow(node))
+
+    def primary(self) -> InstanceKey | None:
+        return self._route.primary if self._route and self._route.standing in _WRITABLE else None
+
+    async def _follow(self, node: Node) -> None:
+        while True:
+            process = node.processes[Service.GATEWAY]
+            if process.is_alive and node.routing is not None:
+                await asyncio.wait([process.spawn(self._read(node))])
+            await asyncio.sleep(0.5)
+
+    async def _read(self, node: Node) -> None:
+        bodies = iter([{"type": "http.request"}])
+
+        async def receive() -> Any:
+            return next(bodies, None) or await asyncio.Event().wait()
+
+        async def send(message: Any) -> None:
+            if (fields := message.get("body", b"").decode().split()) and self._world.is_open(node.host, self._host):
+                _, valid_s, _, epoch, standing, primary = fields[:6]
+                endpoint = InstanceKey.parse(primary.partition("=")[0])
+                self._take(node, _Report(self._world.now_s + float(valid_s), int(epoch), Standing(standing), endpoint))
+
+        assert node.routing is not None
+        await node.routing.stream(self._request, lambda: True, receive, send)
+
+    def _take(self, node: Node, report: _Report) -> None:
+        self._reports[node], before, route = report, self.primary(), self._route
+        valid = (other for other in self._reports.values() if other.expire_s > self._world.now_s)
+        best = min(valid, key=lambda other: (-other.epoch, _STANDINGS.index(other.standing)))
+        is_confirmed = route is not None and best.epoch == route.epoch and best.standing is not Standing.UNVERIFIED
+        if route is None or best.epoch > route.epoch or is_confirmed:
+            self._route = best
+        if self.primary() != before:
+            self.on_change()
+
+
+class Application:
+    """Inserts one row after the other over one connection, and reports each that a server has acknowledged."""
+
+    def __init__(
+        self,
+        world: World,
+        host: str,
+        account: Account,
+        rows: itertools.count[int],
+        on_acknowledged: Callable[[Server, Transaction], None],
+    ) -> None:
+        self._world = world
+        self._host = host
+        self._account = account
+        self._rows = rows
+        self._on_acknowledged = on_acknowledged
+        self._session: Session | None = None
+
+    def disconnect(self) -> None:
+        if self._session is not None:
+            self._session.close()
+
+    async def run(self, endpoint: Callable[[], InstanceKey | None], pause_s: float) -> None:
+        while True:
+            await asyncio.sleep(pause_s * self._world.chance.uniform(0.5, 1.5))
+            if (key := endpoint()) is not None:
+                await self.write(key)
+
+    async def write(self, key: InstanceKey, transfer_s: float = 0.0) -> None:
+        """Try to insert a row; after an error, the next attempt uses a new connection."""
+        session, row = self._session, next(self._rows)
+        try:
+            if session is None or not session.is_open or session.server.key != key:
+                self.disconnect()
+                session = self._session = await connect(self._world, self._host, key, self._account, _CONNECT_S)
+            server = session.server
+            transaction = await session.execute(lambda: server.write(session, row, transfer_s), _TIMEOUT_S)
+        except MysqlError:
+            self.disconnect()
+        else:
+            self._on_acknowledged(server, transaction)

@@ -1,0 +1,60 @@
+"""Physical copies of a server: MySQL's clone, and the rebuild hook with which MariaDB is copied."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+import grpc
+from primacy.recovery.v1 import hook_pb2, hook_pb2_grpc
+
+from services.shared.topology.key import InstanceKey
+from tests.simulation.model.server import Server
+from tests.simulation.model.world import World
+from tests.simulation.work import Witness
+
+_COPY_S: Final = 2.0
+
+
+async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) -> str:
+    """Replace all data of a server with that of a donor, and restart it read-only; return why that failed, if it did.
+
+    A copy that fails leaves the server without data.
+    """
+    world, donor = server.world, server.world.server_at(donor_key)
+    if donor is None or not donor.runs or not server.runs or not world.is_open(server.host, donor.host):
+        return "the donor or the server does not respond"
+    old, processes = server.data, (server.process_id, donor.process_id)
+    witness.before_copy(server, donor.data)
+
+    def is_broken() -> bool:
+        is_linked = server.running and donor.running and world.is_open(server.host, donor.host)
+        return not is_linked or processes != (server.process_id, donor.process_id)
+
+    has_failed = await world.until(is_broken, _COPY_S)
+    was_running = server.running
+    server.kill()
+    server.data = server.blank_data() if has_failed else donor.data.clone(old.server_uuid)
+    server.data.server_uuid, server.data.persisted = old.server_uuid, old.persisted
+    server.data.channel_history = [(0.0, None)]
+    if was_running:
+        await asyncio.sleep(_COPY_S / 4)
+        server.start()
+        server.variables.read_only = True
+    return "the copy was interrupted" if has_failed else ""
+
+
+class RebuildHook(hook_pb2_grpc.HookServiceServicer):
+    """Copies the donor that an event names."""
+
+    def __init__(self, world: World, witness: Witness) -> None:
+        self._world = world
+        self._witness = witness
+
+    async def RunHook(self, request: hook_pb2.RunHookRequest, context: Any) -> hook_pb2.RunHookResponse:
+        server = self._world.server_at(InstanceKey.parse(request.event.instance))
+        assert server is not None
+        copying = self._world.spawn(copy_data(server, InstanceKey.parse(request.event.donor), self._witness))
+        if problem := await asyncio.shield(copying):
+            await context.abort(grpc.StatusCode.INTERNAL, problem)
+        return hook_pb2.RunHookResponse()

@@ -1,0 +1,145 @@
+"""An event loop without I/O, whose clock jumps to the next timer when no task can run.
+
+It is not derived from `BaseEventLoop`, whose checks and whose heap of timer objects took a fifth of a round.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import heapq
+import itertools
+import sys
+from collections import deque
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+START_S: Final = 100_000.0
+"""The clock at the start. It leaves room for uptimes that exceed every limit of the product."""
+OWNER: Final = ContextVar[object]("owner")
+"""The process to which the running task belongs."""
+_MOST_CALLBACKS: Final = 200_000
+"""Within one instant; more are a loop that never waits."""
+
+
+class Handle:
+    """A scheduled callback."""
+
+    __slots__ = ("arguments", "callback", "context", "time_s")
+
+    def __init__(
+        self, time_s: float, callback: Callable[..., object], arguments: tuple[Any, ...], context: Context | None
+    ) -> None:
+        self.time_s = time_s
+        self.callback: Callable[..., object] | None = callback
+        self.arguments = arguments
+        self.context = copy_context() if context is None else context
+
+    def when(self) -> float:
+        return self.time_s
+
+    def cancel(self) -> None:
+        self.callback = None
+
+
+class VirtualLoop:
+    """The part of `asyncio.AbstractEventLoop` that tasks, futures and timeouts need. It has no threads or sockets."""
+
+    def __init__(self) -> None:
+        self.now_s = START_S
+        self._ready: deque[Handle] = deque()
+        self._timers: list[tuple[float, int, Handle]] = []
+        self._numbers = itertools.count()
+        self._held: dict[object, list[Handle]] = {}
+        self._as_loop: Any = self
+
+    def time(self) -> float:
+        return self.now_s
+
+    def call_soon(self, callback: Callable[..., object], *arguments: Any, context: Context | None = None) -> Handle:
+        self._ready.append(handle := Handle(self.now_s, callback, arguments, context))
+        return handle
+
+    def call_at(
+        self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None
+    ) -> Handle:
+        heapq.heappush(self._timers, (when, next(self._numbers), handle := Handle(when, callback, arguments, context)))
+        return handle
+
+    def call_later(
+        self, delay: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None
+    ) -> Handle:
+        return self.call_at(self.now_s + delay, callback, *arguments, context=context)
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return asyncio.Future(loop=self._as_loop)
+
+    def create_task(self, work: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+        return asyncio.Task(work, loop=self._as_loop, **options)
+
+    def get_debug(self) -> bool:
+        return False
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Ignore what is reported when a future is collected; that may be after the round."""
+
+    @contextmanager
+    def paused(self, owner: object) -> Iterator[None]:
+        """Run no callback of an `OWNER` for the length of a block."""
+        self._held.setdefault(owner, [])
+        try:
+            yield
+        finally:
+            self._ready.extend(self._held.pop(owner, ()))
+
+    def is_paused(self, owner: object) -> bool:
+        return owner in self._held
+
+    def run_until(self, is_done: Callable[[], bool]) -> None:
+        """Run callbacks in the order of their times, and of their creation; an exception in one is raised."""
+        ready, timers, held = self._ready, self._timers, self._held
+        while ready or not is_done():
+            if not ready:
+                assert timers, "every task waits, and no timer is set"
+                when, _, handle = heapq.heappop(timers)
+                if handle.callback is None:
+                    continue
+                if when >= self.now_s:
+                    self.now_s = when + 1e-9  # Rounding must not leave the clock just before the timer.
+                ready.append(handle)
+            for _ in range(_MOST_CALLBACKS):
+                handle = ready.popleft()
+                if held and (owner := handle.context.get(OWNER)) in held:
+                    held[owner].append(handle)
+                elif handle.callback is not None:
+                    handle.context.run(handle.callback, *handle.arguments)
+                if not ready:
+                    break
+            else:
+                raise AssertionError("tasks keep waking each other while no time passes")
+
+
+def run_virtually(work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a coroutine that runs in virtual time; tasks that it leaves behind are cancelled."""
+    loop: Any = VirtualLoop()
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(firstiter=None, finalizer=lambda generator: loop.create_task(generator.aclose()))
+    asyncio._set_running_loop(loop)
+    # The collector closes abandoned generators, at moments that depend on what the process has allocated before.
+    gc.disable()
+    try:
+        main: asyncio.Task[T] = loop.create_task(work)
+        loop.run_until(main.done)
+        while tasks := asyncio.all_tasks(loop):
+            for task in tasks:
+                task.cancel()
+            loop.run_until(loop.create_task(asyncio.sleep(0.01)).done)
+        return main.result()
+    finally:
+        gc.enable()
+        asyncio._set_running_loop(None)
+        sys.set_asyncgen_hooks(*hooks)

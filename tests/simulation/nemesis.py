@@ -1,0 +1,410 @@
+"""The faults of a round. The method for an action has its name: it begins the fault, awaits `held`, and ends it."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager
+from typing import Final
+
+from services.shared.runtime.nodes import Service
+from services.shared.topology.server import WaitCause
+from tests.faults.plan import Action
+from tests.simulation.cluster import Cluster
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.data import Data
+from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.session import Account, Lock, Session
+from tests.simulation.node import SITES, Node
+from tests.simulation.scenario import Event
+from tests.support.lab.topology import InstanceSpec
+
+_MOST_SERVERS: Final = 4
+_MUST_BE_REPLACED: Final = (
+    Action.KILL,
+    Action.SHUT_DOWN,
+    Action.HANG,
+    Action.VANISH,
+    Action.KILL_AHEAD,
+    Action.KILL_IN_TRANSACTION,
+)
+_OF_DEAD_PRIMARY: Final = (
+    Action.FAILOVER,
+    Action.DOWNTIME,
+    Action.RECOVERIES_OFF,
+    Action.POWER_CUT,
+    Action.ADD_REPLICA,
+)
+"""Actions that are also possible while the primary is down."""
+
+
+class Nemesis:
+    """One event; `snapshots` are copies of the servers' volumes from before the first event."""
+
+    def __init__(self, fleet: Fleet, event: Event, snapshots: dict[Server, Data]) -> None:
+        self._fleet = fleet
+        self._event = event
+        self._snapshots = snapshots
+        self._world, self._checker, self._cluster = fleet.world, fleet.checker, fleet.clusters[0]
+        self._primacy = fleet.workstation
+        self._chance = random.Random(event.seed)
+        self._released = asyncio.Event()
+        self._title = ""
+
+    def release(self) -> None:
+        """Let the fault end now."""
+        self._released.set()
+
+    async def run(self) -> None:
+        fault, primary = self._event.fault, self._primary
+        targets: list[Node | Server] = []
+        if fault.action.hits_nodes:
+            targets += (node for node in self._fleet.nodes if node.leads != fault.secondary)
+        elif fault.secondary:
+            targets += (server for server in self._cluster.members if server is not primary and server.runs)
+        elif primary.runs or fault.action in _OF_DEAD_PRIMARY:
+            targets.append(primary)
+        if fault.action.endswith("_agent") and primary not in self._fleet.agents:
+            return
+        if targets:
+            target = self._chance.choice(targets)
+            self._title = f"{fault.action} {target}"
+            self._world.note(self._title)
+            self._checker.coverage.count("faults", str(fault))
+            if fault.action in _MUST_BE_REPLACED and not fault.secondary:
+                self._checker.expect_failover(self._cluster)
+            self._checker.on_fault()
+            await getattr(self, fault.action)(target)
+            self._changed()
+
+    @property
+    def _primary(self) -> Server:
+        return self._cluster.published or self._cluster.rightful
+
+    def _changed(self) -> None:
+        self._checker.on_fault()
+        self._world.changed()
+
+    async def held(self) -> None:
+        """Wait until the fault is to end."""
+        self._changed()
+        if self._event.hold_s is not None:
+            self._world.loop.call_later(self._event.hold_s, self.release)
+        await self._released.wait()
+        self._world.note(f"end of {self._title}")
+        self._checker.on_fault()
+
+    # Servers.
+
+    async def kill(self, server: Server) -> None:
+        server.kill()
+        await self.held()
+        server.start()
+
+    async def shut_down(self, server: Server) -> None:
+        await server.shut_down()
+        await self.kill(server)
+
+    async def kill_and_restart(self, server: Server) -> None:
+        """Start it again at once, as a supervisor does."""
+        server.kill()
+        self._changed()
+        await asyncio.sleep(self._chance.choice((0.005, 0.02, 0.1, 0.5, 2)) * self._chance.uniform(0.5, 1.5))
+        self._world.note(f"start {server}")
+        server.start()
+
+    async def kill_ahead(self, primary: Server) -> None:
+        """Kill a primary whose last transactions no replica has."""
+        with ExitStack() as cuts:
+            for member in self._cluster.members:
+                cuts.enter_context(self._world.cut((primary.host, member.host)))
+            await asyncio.sleep(self._chance.uniform(0.2, 1))
+            primary.kill()
+        await self.kill(primary)
+
+    async def kill_in_transaction(self, primary: Server) -> None:
+        """Kill a primary while its replicas receive a large transaction, behind which others have queued."""
+        batch = self._fleet.application_in(self._world.sites[primary.host])
+        self._world.spawn(batch.write(primary.key, transfer_s=1.5))
+        await asyncio.sleep(self._chance.uniform(0.2, 1))
+        await self.kill(primary)
+
+    async def hang(self, server: Server) -> None:
+        server.hung = True
+        await self.held()
+        server.hung = False
+        server.start()  # Its agent may have killed it.
+
+    async def vanish(self, server: Server) -> None:
+        with self._world.cut(server.host):
+            await self.held()
+
+    async def cut_site(self, server: Server) -> None:
+        with self._world.cut(self._world.sites[server.host]):
+            await self.held()
+
+    async def stall_link(self, replica: Server) -> None:
+        with self._world.cut((self._primary.host, replica.host)):
+            await self.held()
+
+    async def freeze_disk(self, server: Server, cause: WaitCause = WaitCause.STORAGE) -> None:
+        server.stalled = cause
+        await self.held()
+        server.stalled = None
+        server.start()
+
+    async def fill_disk(self, server: Server) -> None:
+        await self.freeze_disk(server, WaitCause.DISK_FULL)
+
+    async def power_cut(self, _: Server) -> None:
+        """Switch off the cluster, and in half of the cases the nodes too; the hosts return in any order."""
+        hosts: list[Node | Server] = [
+            *self._cluster.members,
+            *(self._fleet.nodes if self._chance.random() < 0.5 else ()),
+        ]
+        cuts = {host: ExitStack() for host in hosts}
+        for host, cut in cuts.items():
+            cut.enter_context(self._world.cut(host.host))
+        for host in hosts:
+            if isinstance(host, Node):
+                host.kill()
+                continue
+            host.lose_power()
+            if host in self._fleet.agents:
+                self._fleet.agents[host].kill()
+        await self.held()
+        self._chance.shuffle(hosts)
+        for host in hosts:
+            self._world.note(f"start {host}")
+            cuts[host].close()
+            host.start()
+            if isinstance(host, Server) and host in self._fleet.agents:
+                self._fleet.agents[host].start()
+            self._changed()
+            await asyncio.sleep(self._chance.choice((0.05, 0.5, 3, 12)) * self._chance.random())
+
+    async def return_empty(self, server: Server) -> None:
+        """Restart it without its volume."""
+        self._cluster.strays.append(server)
+        await self._return_with(server, server.blank_data())
+
+    async def return_from_snapshot(self, server: Server) -> None:
+        await self._return_with(server, self._snapshots.get(server, server.data).snapshot())
+
+    async def _return_with(self, server: Server, data: Data) -> None:
+        server.kill()
+        server.data, server.has_lost_data = data, True
+        await self.kill(server)
+
+    async def return_elsewhere(self, server: Server) -> None:
+        server.kill()
+        await self.held()
+        if not server.running:
+            self._cluster.strays.append(server)
+            server.move_to(f"new-{server.host}")
+            server.start()
+            if server in self._fleet.agents:
+                self._fleet.agents[server].kill()
+                self._fleet.agents[server].start()
+
+    # Agents and nodes.
+
+    async def kill_agent(self, server: Server) -> None:
+        self._fleet.agents[server].kill()
+        await self.held()
+        self._fleet.agents[server].start()
+
+    async def hang_agent(self, server: Server) -> None:
+        process = self._fleet.agents[server].process
+        assert process is not None
+        with process.stopped():
+            await self.held()
+
+    async def kill_node(self, node: Node) -> None:
+        node.kill()
+        await self.held()
+        node.start()
+
+    async def kill_service(self, node: Node) -> None:
+        node.kill([self._chance.choice(list(Service))])
+        await self.held()
+        node.start()
+
+    async def hang_service(self, node: Node) -> None:
+        with node.processes[self._chance.choice(list(Service))].stopped():
+            await self.held()
+
+    async def hang_quorum(self, survivor: Node) -> None:
+        with ExitStack() as stops:
+            for node in self._fleet.nodes:
+                for process in node.processes.values() if node is not survivor else ():
+                    stops.enter_context(process.stopped())
+            await self.held()
+
+    async def isolate_node(self, node: Node) -> None:
+        with self._world.cut(node.host):
+            await self.held()
+
+    # Clients.
+
+    async def read_lock(self, server: Server, lock: Lock = Lock.GLOBAL_READ) -> None:
+        with Session(server, server.host, Account.PRIVILEGED, read_only=False, lock=lock) as session:
+            server.sessions.append(session)
+            await self.held()
+
+    async def blocked_ddl(self, replica: Server) -> None:
+        await self.read_lock(replica, Lock.TABLE)
+
+    async def long_statement(self, replica: Server) -> None:
+        replica.channel.busy_until_s = self._world.now_s + 14
+
+    # Operators.
+
+    async def switchover(self, replica: Server) -> None:
+        await self._primacy.run(f"switchover {self._primary.key} --to {replica.key}")
+
+    async def failover(self, primary: Server) -> None:
+        await self._primacy.run(f"failover {primary.key}")
+
+    async def relocate(self, replica: Server) -> None:
+        source = self._chance.choice([server for server in self._cluster.members if server is not replica])
+        await self._primacy.run(f"relocate {replica.key} --below {source.key}")
+
+    async def purge_logs(self, server: Server) -> None:
+        """Delete all binary logs, once no connected replica reads them."""
+        if await self._world.until(lambda: all(dump.sent == len(server.data.history) for dump in server.replicas), 1):
+            server.data.purge()
+
+    async def stop_replication(self, replica: Server) -> None:
+        replica.spawn(replica.channel.stop(receiver=True, applier=True))
+
+    async def add_replica(self, primary: Server) -> None:
+        """Add a fresh clone, which has no binary log from before."""
+        if primary.runs and len(self._cluster.members) < _MOST_SERVERS:
+            name = f"n{len(self._world.servers)}"
+            replica = self._fleet.add_server(InstanceSpec(name, self._chance.choice(SITES), source="p"))
+            self._cluster.members.append(replica)
+            self._become_clone(replica, primary)
+
+    def _become_clone(self, server: Server, donor: Server) -> None:
+        server.kill()
+        server.data = donor.data.clone(server.blank_data().server_uuid)
+        server.data.channel_history = [(0.0, None)]
+        server.start()
+        self._fleet.attach(server, donor)
+
+    @asynccontextmanager
+    async def _hands_off(self, begin: str, end: str) -> AsyncIterator[bool]:
+        """Run two commands around a block; yield whether the first was accepted."""
+        self._checker.hands_off_count += 1  # A command that is not answered may take effect all the same.
+        is_accepted = await self._primacy.run(begin)
+        yield is_accepted
+        await self._primacy.insist(end)
+        self._checker.hands_off_count -= 1
+
+    async def downtime(self, server: Server) -> None:
+        async with self._hands_off(f"downtime begin {server.key}", f"downtime end {server.key}"):
+            await self.held()
+
+    async def recoveries_off(self, _: Server) -> None:
+        async with self._hands_off("setting set recoveries off", "setting set recoveries on"):
+            await self.held()
+
+    async def restart_in_downtime(self, server: Server) -> None:
+        """Restart it, and end its downtime as soon as it responds."""
+        async with self._hands_off(f"downtime begin {server.key}", f"downtime end {server.key}") as has_begun:
+            if has_begun:
+                await self.shut_down(server)
+                self._changed()
+                await asyncio.sleep(self._chance.choice((0.06, 0.3)))
+
+    async def promote_by_sql(self, replica: Server) -> None:
+        """Replace a dead primary by hand. In half of the cases, recoveries are off meanwhile."""
+        primary = self._primary
+        if self._chance.random() < 0.5:
+            async with self._hands_off("setting set recoveries off", "setting set recoveries on"):
+                await self._promote(replica, primary, moves_others=self._chance.random() < 0.5)
+                await asyncio.sleep(self._chance.uniform(0.1, 6))
+        else:
+            await self._promote(replica, primary, moves_others=self._chance.random() < 0.5)
+        await self.held()
+        primary.start()
+
+    async def promote_without_nodes(self, replica: Server) -> None:
+        """Replace a dead primary by hand while all nodes are down; it restarts before they do."""
+        primary = self._primary
+        for node in self._fleet.nodes:
+            node.kill()
+        await self._promote(replica, primary, moves_others=True)
+        await self.held()
+        primary.start()
+        self._changed()
+        await asyncio.sleep(self._chance.uniform(0, 2))
+        for node in self._fleet.nodes:
+            node.start()
+
+    async def _promote(self, replica: Server, primary: Server, *, moves_others: bool) -> None:
+        """Kill a primary, and promote a replica by SQL if the cluster still has no writer a moment later."""
+        primary.kill()
+        self._changed()
+        await asyncio.sleep(self._chance.uniform(1, 6))
+        members = [member for member in self._cluster.members if member.runs]
+        has_writer = any(member.admits(Account.APPLICATION) for member in members)
+        if has_writer or self._checker.open_recoveries or replica not in members or replica in self._cluster.strays:
+            return
+        if await self._detach(replica):
+            self._world.note(f"an operator promotes {replica}")
+            self._checker.on_promoted_by_hand(replica)
+            self._fleet.write_directly(replica)
+            for member in members if moves_others else ():
+                if member is not replica and member.data.channel and await self._remove_channel(member):
+                    self._fleet.attach(member, replica)
+
+    async def _remove_channel(self, server: Server) -> bool:
+        """Stop and reset replication; return False if that does not end soon."""
+        stopping = server.spawn(server.channel.stop(receiver=True, applier=True))
+        await asyncio.wait([stopping], timeout=5)
+        if not server.runs or not server.channel.is_stopped:
+            return False
+        server.channel.forget_source()
+        server.channel.configure(None)
+        return True
+
+    async def _detach(self, server: Server) -> bool:
+        """Remove replication from a server, and make it writable."""
+        if is_detached := await self._remove_channel(server):
+            server.variables.assign("read_only", "OFF")
+            server.variables.tx_read_only = server.variables.offline_mode = server.variables.source_enabled = False
+            server.origin = Origin.PERSON
+        return is_detached
+
+    async def split(self, replica: Server) -> None:
+        """Cut a replica off on purpose, as the primary of a new application."""
+        if self._is_spare(replica) and await self._detach(replica):
+            self._cluster.members.remove(replica)
+            self._fleet.clusters.append(Cluster(self._world, f"branch of {replica}", [replica], replica))
+            self._fleet.write_directly(replica)
+
+    async def move_to_other_cluster(self, replica: Server) -> None:
+        """Wipe and forget a replica, attach it to the other cluster, and switch over to it there."""
+        other = self._fleet.clusters[1]
+        if not self._is_spare(replica):
+            return
+        replica.kill()
+        replica.data = replica.blank_data()
+        self._cluster.members.remove(replica)
+        other.members.append(replica)
+        await self._primacy.insist(f"forget {replica.key}")
+        self._become_clone(replica, other.rightful)
+        await self._primacy.insist(f"discover {replica.key}")
+        await self.held()
+        await self._primacy.run(f"switchover {other.rightful.key} --to {replica.key}")
+
+    def _is_spare(self, replica: Server) -> bool:
+        """Return whether a careful operator would take a replica out of its cluster now."""
+        has_replicas = any(
+            member.data.channel and member.data.channel.source == replica.key for member in self._cluster.members
+        )
+        is_needed = len(self._cluster.members) < 3 or has_replicas or self._checker.open_recoveries
+        return replica.channel.replicates and replica is not self._cluster.rightful and not is_needed

@@ -1,0 +1,265 @@
+"""A node of primacy: its five services, each assembled by the product's `assemble` in a process of its own."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any, Final, TypeVar
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.discovery.v1.discovery_pb2 import ResolveResponse
+
+from services.analysis import assemble as analysis
+from services.analysis.core.changelog import Past
+from services.analysis.settings import AnalysisSettings
+from services.consensus.core.state.machine import Machine
+from services.consensus.settings import ConsensusSettings
+from services.discovery import assemble as discovery
+from services.discovery.core.model import Answers, Remembered
+from services.discovery.core.naming import LookupResult
+from services.discovery.settings import DiscoverySettings
+from services.gateway import assemble as gateway
+from services.gateway.routing import Routing
+from services.gateway.settings import GatewaySettings
+from services.recovery import assemble as recovery
+from services.recovery.__main__ import store_access
+from services.recovery.integrations.publish.proxysql import ProxysqlAccount
+from services.recovery.node.node import RecoveryNode
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.configuration import read_settings
+from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.telemetry import Telemetry
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from tests.simulation.executor import ModelExecutor
+from tests.simulation.member import Member, new_store
+from tests.simulation.model.world import World
+from tests.simulation.prober import ModelProber
+from tests.simulation.processes import Process
+from tests.simulation.work import Witness
+
+SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
+
+SITES: Final = ("dc1", "dc2", "dc3")
+REBUILD_HOOK: Final = "backup.dc1:50051"
+
+
+def node_address(site: str) -> NodeAddress:
+    return NodeAddress(f"node.{site}")
+
+
+@dataclass(eq=False)
+class Installation:
+    """What all nodes share.
+
+    Attributes:
+        profile: That of consensus, `lan` or `wan`.
+        on_applied: Called with the state of a member whenever it has applied entries.
+    """
+
+    world: World
+    seeds: tuple[str, ...]
+    profile: str
+    witness: Witness
+    on_applied: Callable[[Machine], None]
+    listeners: dict[str, Process] = field(default_factory=dict)
+    members: dict[int, Member] = field(default_factory=dict)
+
+    def process_on(self, host: str) -> Process:
+        return Process(self.world, self.listeners, host)
+
+
+class Node:
+    """A node, which does not run until it is started. Its stores survive its processes."""
+
+    def __init__(self, installation: Installation, site: str) -> None:
+        self.site = site
+        self.address = node_address(site)
+        self.host = self.address.host
+        self.processes: dict[Service, Process] = {}
+        self.recovery: recovery.RecoveryService | None = None
+        self.routing: Routing | None = None
+        self._installation = installation
+        self._world = installation.world
+        self._world.sites[self.host] = site
+        members = tuple(
+            (("member_id", number), ("name", name), ("address", node_address(name).host), ("site", name))
+            for number, name in enumerate(SITES, start=1)
+        )
+        self._consensus_settings = _settings(ConsensusSettings, site, members=members, profile=installation.profile)
+        self._log = new_store(self._consensus_settings)
+        self._instances = _DiscoveryStore()
+
+    def __repr__(self) -> str:
+        return self.host
+
+    def runs(self, service: Service) -> bool:
+        process = self.processes.get(service)
+        return process is not None and process.is_alive and not self._world.loop.is_paused(process)
+
+    @property
+    def leads(self) -> bool:
+        """Whether its recovery holds the lease."""
+        return self.runs(Service.RECOVERY) and self.recovery is not None and self.recovery.holder.live
+
+    def start(self) -> None:
+        """Start the services that do not run."""
+        services: Mapping[Service, Callable[[Process], Coroutine[Any, Any, None]]] = {
+            Service.CONSENSUS: self._run_consensus,
+            Service.DISCOVERY: self._run_discovery,
+            Service.ANALYSIS: self._run_analysis,
+            Service.RECOVERY: self._run_recovery,
+            Service.GATEWAY: self._run_gateway,
+        }
+        for service, run in services.items():
+            if service not in self.processes or not self.processes[service].is_alive:
+                process = self.processes[service] = self._installation.process_on(self.host)
+                process.spawn(run(process))
+
+    def kill(self, services: Iterable[Service] = Service) -> None:
+        for service in services:
+            self.processes[service].kill()
+        self._world.changed()
+
+    async def _run_consensus(self, process: Process) -> None:
+        settings, members = self._consensus_settings, self._installation.members
+        member = members[settings.member.member_id] = Member(process, settings, self._log, members)
+        await member.run(self._installation.on_applied)
+
+    async def _run_discovery(self, process: Process) -> None:
+        settings = _settings(
+            DiscoverySettings, self.site, seeds=self._installation.seeds, host_pattern=r"\.(?P<data_center>dc\d)$"
+        )
+        unused: Any = _Unused()
+        ports = discovery.DiscoveryPorts(
+            open_channel=process.open_channel,
+            set_serving=_ignore,
+            clock=process,
+            open_prober=lambda on_signal: ModelProber(self._world, self.host, on_signal),
+            queries=unused,
+            writes=unused,
+            inspections=unused,
+            resolver=unused,
+            resolver_of_callers=unused,
+            is_genuine=None,
+            store=self._instances,
+            history=unused,
+            remembered=self._instances.remembered(),
+        )
+        async with discovery.assemble(settings, ports) as service:
+            process.serve(self.address.endpoint(Service.DISCOVERY), service.api)
+            await service.run()
+
+    async def _run_analysis(self, process: Process) -> None:
+        ports = analysis.AnalysisPorts(process.open_channel, process.open_channel, _ignore, _ignore, Past())
+        async with analysis.assemble(_settings(AnalysisSettings, self.site), ports) as service:
+            process.serve(self.address.endpoint(Service.ANALYSIS), service.api)
+            await service.run()
+
+    async def _run_recovery(self, process: Process) -> None:
+        settings = _settings(RecoverySettings, self.site, has_hooks=True)
+
+        async def gateway_serves() -> bool:
+            return self.runs(Service.GATEWAY)
+
+        ports = recovery.RecoveryPorts(
+            open_channel=process.open_channel,
+            open_hook_channel=process.open_channel,
+            set_serving=_ignore,
+            add_audit_record=lambda _: None,
+            open_executor=lambda state, _: closing(ModelExecutor(process, state, self._installation.witness)),
+            logins=lambda node, _: _Logins(node),
+            gateway_serves=gateway_serves,
+            telemetry=Telemetry(settings, "recovery"),
+            hooks=lambda: settings.hooks,
+            targets=tuple,
+            store_access=store_access(settings),
+            proxysql_account=ProxysqlAccount(settings.proxysql_user, str),
+        )
+        async with recovery.assemble(settings, ports) as self.recovery:
+            process.serve(self.address.endpoint(Service.RECOVERY), self.recovery.api)
+            await self.recovery.run()
+
+    async def _run_gateway(self, process: Process) -> None:
+        ports = gateway.GatewayPorts(process.open_channel, lambda host: process.in_thread(lambda: host))
+        async with gateway.assemble(_settings(GatewaySettings, self.site), ports) as service:
+            self.routing = service.routing
+            self._world.changed()
+            await service.run()
+
+
+@cache
+def _settings(kind: type[SettingsT], site: str, *, has_hooks: bool = False, **values: Any) -> SettingsT:
+    """Return the stock settings of a service; validating them takes longer than a simulated second."""
+    values |= {"node": site, "site": site, "address": node_address(site).host, "allow_plaintext": True}
+    values["bind"] = values["address"]
+    if "members" in values:
+        values["members"] = [dict(member) for member in values["members"]]
+    if has_hooks:
+        values["hooks"] = {"rebuild": [{"name": "backup", "grpc": {"endpoint": REBUILD_HOOK}}]}
+    return read_settings(kind, {}, values)
+
+
+async def _ignore(_: object) -> None:
+    return None
+
+
+class _DiscoveryStore:
+    """Discovery's `Store`."""
+
+    healthy = True
+
+    def __init__(self) -> None:
+        self._instances: dict[InstanceKey, Instance] = {}
+        self._aliases: dict[str, str] = {}
+
+    def remembered(self) -> Remembered:
+        return Remembered(tuple(self._instances.values()), dict(self._aliases))
+
+    def save(self, instances: Iterable[Instance], *, urgent: bool) -> None:
+        self._instances |= {instance.key: instance for instance in instances}
+
+    def remove(self, keys: Iterable[InstanceKey]) -> None:
+        for key in keys:
+            self._instances.pop(key, None)
+
+    def note(self, events: object) -> None:
+        """Keep no history."""
+
+    def save_alias(self, cluster_id: str, alias: str) -> None:
+        self._aliases[cluster_id] = alias
+
+
+class _Unused:
+    """Discovery's `QueryRunner` and `Resolver`: no query is configured, and every host has one name."""
+
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+        return Answers({})
+
+    def forget(self, key: InstanceKey) -> None:
+        """Do nothing."""
+
+    async def resolve(self, key: InstanceKey, *, connect: bool) -> ResolveResponse:
+        return ResolveResponse()
+
+    async def look_up(self, host: str) -> LookupResult:
+        return LookupResult()
+
+
+class _Logins:
+    """Recovery's `Logins`: the model has no passwords, so every login works."""
+
+    def __init__(self, node: RecoveryNode) -> None:
+        self._node = node
+        self.problems: Mapping[str, Condition] = {}
+
+    @property
+    def checked(self) -> Sequence[str]:
+        return list(self._node.state.primaries)
+
+    async def run(self) -> None:
+        await asyncio.Event().wait()

@@ -1,0 +1,209 @@
+"""Plays one scenario: the faults, the time in which primacy repairs by itself, and an operator who follows remedies."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import random
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Final
+
+import grpc
+
+from services.shared.topology.key import InstanceKey
+from tests.faults.claims import Violation
+from tests.simulation.coverage import Coverage
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.loop import OWNER, START_S, run_virtually
+from tests.simulation.model.world import World
+from tests.simulation.nemesis import Nemesis
+from tests.simulation.processes import Process
+from tests.simulation.scenario import Scenario
+from tests.simulation.workstation import alternatives
+
+_SETTLE_S: Final = 30.0
+_QUIET_S: Final = 4.0
+"""A cluster has settled when it has been whole for this long; a primary is probed every second."""
+_REMEDY_S: Final = 8.0
+_MOST_REMEDIES: Final = 10
+_NO_OUTPUT: Final = logging.NullHandler()
+_PLAIN: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message"}
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of a round.
+
+    Attributes:
+        violations: The first evidence of each kind.
+        timeline: Seconds since the start, and what happened then.
+        digest: Of the timeline, the ledger and the logs of the servers; equal for equal runs.
+    """
+
+    scenario: Scenario
+    violations: dict[Violation, str]
+    timeline: Sequence[tuple[float, str]]
+    coverage: Coverage
+    digest: str
+
+    def report(self, up_to: Violation | None = None) -> str:
+        """Return the scenario and its timeline, which may end with the first violation of a kind."""
+        lines = [f"seed {self.scenario.seed}: {self.scenario}"]
+        for time_s, text in self.timeline:
+            lines.append(f"{time_s:8.3f} {text}")
+            if text.startswith(f"VIOLATION {up_to}"):
+                break
+        return "\n".join(lines)
+
+
+def play(scenario: Scenario, *, verbose: bool = False) -> Outcome:
+    """Return the outcome of a scenario; `verbose` adds the logs of the services to its timeline."""
+    logging.getLogger("services").addHandler(_NO_OUTPUT)  # For what processes log while they are cancelled.
+    return run_virtually(_play(scenario, verbose))
+
+
+def shrink(outcome: Outcome, violation: Violation) -> Outcome:
+    """Return the round without the events that a violation does not need."""
+    for index in reversed(range(len(outcome.scenario.events))):
+        if violation in (shorter := play(outcome.scenario.without(index))).violations:
+            outcome = shorter
+    return outcome
+
+
+async def _play(scenario: Scenario, verbose: bool) -> Outcome:
+    fleet = Fleet(scenario)
+    world, checker = fleet.world, fleet.checker
+    with _logs_in(world, logging.INFO if verbose else logging.ERROR):
+        phases = world.spawn(_run_phases(fleet))
+        phases.add_done_callback(lambda _: world.changed())
+        await world.until(lambda: phases.done() or checker.is_runaway)
+        for crash in world.crashes:
+            checker.violate(Violation.CRASH, "".join(traceback.format_exception(crash, limit=-4)))
+        facts = world.timeline, [(server.data.history, server.data.logged_s) for server in world.servers]
+        digest = hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
+    return Outcome(scenario, dict(checker.violations), list(world.timeline), deepcopy(checker.coverage), digest)
+
+
+async def _run_phases(fleet: Fleet) -> None:
+    await fleet.start()
+    await _inject_faults(fleet)
+    await _settle(fleet, _SETTLE_S)
+    fleet.checker.check_reopened(fleet.clusters[0])
+    await _follow_remedies(fleet)
+    for cluster in fleet.clusters:
+        if cluster.cluster_id:
+            fleet.checker.check_whole(cluster)
+
+
+async def _inject_faults(fleet: Fleet) -> None:
+    """Begin the events at their times; then end those that last, in a random order."""
+    scenario, world = fleet.scenario, fleet.world
+    snapshots = {server: server.data.snapshot() for server in world.servers}
+    await asyncio.sleep(1)
+    running = []
+    for event in scenario.events:
+        await asyncio.sleep(event.pause_s)
+        nemesis = Nemesis(fleet, event, snapshots)
+        running.append((random.Random(-event.seed - 1).random(), nemesis, world.spawn(nemesis.run())))
+    await asyncio.sleep(scenario.last_pause_s)
+    for rank, nemesis, task in sorted(running, key=lambda entry: entry[0]):
+        if not task.done():
+            nemesis.release()
+            await asyncio.sleep((0.05, 2, 9)[int(rank * 3000) % 3])
+    await asyncio.wait([task for _, _, task in running] or [world.spawn(asyncio.sleep(0))])
+    for server in world.servers:  # As a supervisor does after a kill by an agent.
+        server.start()
+    world.note("all faults have ended")
+
+
+def _is_whole(fleet: Fleet) -> bool:
+    clusters = (cluster for cluster in fleet.clusters if cluster.cluster_id)
+    return not any(next(cluster.defects(), "") for cluster in clusters)
+
+
+async def _settle(fleet: Fleet, within_s: float) -> bool:
+    """Wait until no recovery runs and the clusters stay whole, or until no time is left; return whether they are."""
+    world = fleet.world
+    deadline_s, disturbed_s = world.now_s + within_s, world.now_s
+    while world.now_s < deadline_s or (fleet.checker.open_recoveries and world.now_s < deadline_s + 2 * _SETTLE_S):
+        await asyncio.sleep(0.5)
+        if fleet.checker.open_recoveries or not _is_whole(fleet) or not any(node.leads for node in fleet.nodes):
+            disturbed_s = world.now_s
+        elif world.now_s >= disturbed_s + _QUIET_S:
+            return True
+    if fleet.checker.open_recoveries:
+        fleet.checker.violate(Violation.NOT_SETTLED, "a recovery does not end")
+    return False
+
+
+async def _follow_remedies(fleet: Fleet) -> None:
+    """Do only what primacy prints: the first alternative of the most severe remedy that was not tried twice."""
+    world, primacy, tried = fleet.world, fleet.workstation, list[tuple[str, ...]]()
+    if not fleet.scenario.policy.acts and not _is_whole(fleet):
+        fleet.checker.is_allowed_to_act = True
+        await primacy.insist("policy set fleet --mode act")
+        await _settle(fleet, _REMEDY_S)
+    for _ in range(_MOST_REMEDIES):
+        if _is_whole(fleet) and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster:
+            return
+        try:
+            remedies = await primacy.remedies()
+        except grpc.aio.AioRpcError:
+            await asyncio.sleep(_REMEDY_S)
+            continue
+        choices = [
+            (commands in tried, place, commands)
+            for remedy in remedies
+            for place, commands in enumerate(alternatives(remedy))
+            if commands and tried.count(commands) < 2 and _is_sensible(world, commands)
+        ]
+        if not choices:
+            break
+        commands = min(choices, key=lambda choice: choice[:2])[2]
+        tried.append(commands)
+        fleet.checker.coverage.count("claims", "remedy")
+        for line in commands:
+            fleet.checker.on_fault()
+            is_accepted = await primacy.run(line)
+            await _settle(fleet, _REMEDY_S if is_accepted else 1)
+    if not _is_whole(fleet):
+        world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
+
+
+def _is_sensible(world: World, commands: Sequence[str]) -> bool:
+    """Return whether an operator would run commands: only a server that is gone is forgotten."""
+    forgotten = (line.removeprefix("forget ") for line in commands if line.startswith("forget "))
+    return all(world.server_at(InstanceKey.parse(endpoint)) is None for endpoint in forgotten)
+
+
+@contextmanager
+def _logs_in(world: World, level: int) -> Iterator[None]:
+    """Add the services' log lines of a level to the timeline. One with a traceback counts as a crash."""
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            process = OWNER.get(None)
+            if isinstance(process, Process) and not process.is_alive:
+                return
+            if record.exc_info and record.exc_info[1] is not None:
+                world.crashes.append(record.exc_info[1])
+            if level < logging.ERROR and isinstance(process, Process):
+                fields = " ".join(f"{name}={value}" for name, value in vars(record).items() if name not in _PLAIN)
+                world.timeline.append((world.now_s - START_S, f"    {process.host} {record.msg} {fields}"[:400]))
+
+    logger, handler = logging.getLogger("services"), Handler()
+    before = logger.level, logger.propagate
+    logger.addHandler(handler)
+    logger.setLevel(level)
+    logger.propagate = False
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(before[0])
+        logger.propagate = before[1]

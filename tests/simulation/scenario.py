@@ -1,0 +1,220 @@
+"""What a seed stands for: clusters, a policy, and faults with their times. Pure.
+
+Layouts, policies and actions are those of `make faults`. Each seed first draws a subset of the actions, so that a few
+of them meet often (Groce et al., "Swarm Testing", 2012).
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, replace
+from typing import Final
+
+from services.shared.topology.server import Flavor
+from tests.faults.plan import POLICIES, Action, Agents, Fault, Policy, weighted
+from tests.support.sites import Layout, OptionFile, SemiSync
+
+_PAUSES_S: Final = (0.01, 0.05, 0.3, 2, 2, 9, 15)
+_TOPOLOGIES: Final = {
+    "p@dc1 -> r1@dc2 r2@dc3": 10,
+    "p@dc1 -> r1@dc2": 3,
+    "p@dc1 -> r1@dc1 r2@dc2 r3@dc3": 2,
+    "p@dc1 -> r1@dc1 r2@dc2(r3@dc3)": 1,
+    "p@dc1 -> r1@dc2 r2@dc3{delay=2}": 1,
+    "p@dc1 -> r1@dc2 r2@dc3{delay=3600}": 1,
+}
+_COMMON: Final = {Fault(Action.KILL): 8, Fault(Action.KILL, secondary=True): 4}
+"""Faults that nearly every seed may have, with their weights."""
+_OF_PRIMARY: Final = (
+    Action.SHUT_DOWN,
+    Action.HANG,
+    Action.VANISH,
+    Action.CUT_SITE,
+    Action.FREEZE_DISK,
+    Action.FILL_DISK,
+    Action.POWER_CUT,
+    Action.KILL_AHEAD,
+    Action.KILL_AND_RESTART,
+    Action.KILL_IN_TRANSACTION,
+    Action.RETURN_EMPTY,
+    Action.RETURN_FROM_SNAPSHOT,
+    Action.RETURN_ELSEWHERE,
+    Action.KILL_AGENT,
+    Action.HANG_AGENT,
+    Action.KILL_NODE,
+    Action.KILL_SERVICE,
+    Action.HANG_SERVICE,
+    Action.ISOLATE_NODE,
+    Action.HANG_QUORUM,
+    Action.READ_LOCK,
+    Action.FAILOVER,
+    Action.ADD_REPLICA,
+    Action.PURGE_LOGS,
+    Action.RECOVERIES_OFF,
+    Action.DOWNTIME,
+    Action.RESTART_IN_DOWNTIME,
+)
+_OF_REPLICA: Final = (
+    Action.HANG,
+    Action.VANISH,
+    Action.CUT_SITE,
+    Action.FREEZE_DISK,
+    Action.STALL_LINK,
+    Action.RETURN_EMPTY,
+    Action.RETURN_FROM_SNAPSHOT,
+    Action.RETURN_ELSEWHERE,
+    Action.KILL_NODE,
+    Action.READ_LOCK,
+    Action.BLOCKED_DDL,
+    Action.LONG_STATEMENT,
+    Action.SWITCHOVER,
+    Action.RELOCATE,
+    Action.PROMOTE_BY_SQL,
+    Action.PROMOTE_WITHOUT_NODES,
+    Action.PURGE_LOGS,
+    Action.STOP_REPLICATION,
+    Action.MOVE_TO_OTHER_CLUSTER,
+    Action.SPLIT,
+)
+FAULTS: Final = (
+    *_COMMON,
+    *(Fault(action) for action in _OF_PRIMARY),
+    *(Fault(action, secondary=True) for action in _OF_REPLICA),
+)
+_FREQUENT: Final = (Action.SWITCHOVER, Action.PROMOTE_BY_SQL, Action.POWER_CUT, Action.HANG, Action.DOWNTIME)
+"""Actions that move or hide a role. Most faults of the product need one of them, so more seeds have them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """One fault of a round.
+
+    Attributes:
+        pause_s: Time before it, since the previous event.
+        hold_s: How long it lasts; None = until all faults end.
+        seed: For its own choices, which stay the same when other events are removed.
+    """
+
+    fault: Fault
+    pause_s: float
+    hold_s: float | None
+    seed: int
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    """One round.
+
+    Attributes:
+        upgraded: The servers that run the newer series of the flavor.
+        filtered: Those with a replication filter.
+        has_stale_clients: An application keeps writing to each server that was a primary, as with a stale DNS entry.
+        flaps: Policy has no block period.
+        wan_delay_s: Time of a packet between two sites.
+        last_pause_s: Time from the last event until all faults end.
+    """
+
+    seed: int
+    layout: Layout
+    events: tuple[Event, ...] = ()
+    policy: Policy = Policy.DEFAULT
+    agents: Agents = Agents.NONE
+    upgraded: tuple[str, ...] = ()
+    filtered: tuple[str, ...] = ()
+    has_stale_clients: bool = False
+    flaps: bool = False
+    wan_delay_s: float = 0.0
+    last_pause_s: float = 15.0
+
+    @property
+    def has_other_cluster(self) -> bool:
+        return any(event.fault.action is Action.MOVE_TO_OTHER_CLUSTER for event in self.events)
+
+    def without(self, index: int) -> Scenario:
+        """Return it without one event; the later ones keep their times."""
+        before, (removed, *after) = self.events[:index], self.events[index:]
+        if not after:
+            return replace(self, events=before, last_pause_s=self.last_pause_s + removed.pause_s)
+        return replace(
+            self, events=(*before, replace(after[0], pause_s=removed.pause_s + after[0].pause_s), *after[1:])
+        )
+
+    def __str__(self) -> str:
+        layout = self.layout
+        features = {
+            f"{layout.flavor.value} {layout.topology}": True,
+            f"option file {layout.option_file.name.lower()}": True,
+            f"semi-sync {layout.semi_sync.name.lower()}": layout.semi_sync is not SemiSync.OFF,
+            f"policy {self.policy.value} {layout.fleet_policy}".strip(): True,
+            f"agents {self.agents.name.lower()}": self.agents is not Agents.NONE,
+            f"co-primary {layout.co_primary}": layout.co_primary,
+            f"newer version on {' '.join(self.upgraded)}": self.upgraded,
+            f"filter on {' '.join(self.filtered)}": self.filtered,
+            "stock channels": layout.stock_channels,
+            "unsynced": not layout.sync_binlog,
+            "privileged clients": layout.privileged_clients,
+            "stale clients": self.has_stale_clients,
+            "no block period": self.flaps,
+            f"{self.wan_delay_s * 1000:g} ms between sites": self.wan_delay_s,
+        }
+        return "; ".join(text for text, is_present in features.items() if is_present)
+
+
+def draw(seed: int) -> Scenario:
+    """Return the scenario of a seed."""
+    chance = random.Random(f"scenario {seed}")
+
+    def sometimes(share: float) -> bool:
+        return chance.random() < share
+
+    def pause_s() -> float:
+        return chance.choice(_PAUSES_S) * chance.uniform(0.5, 1.5)
+
+    layout = _layout(chance)
+    agents = weighted(chance, {Agents.NONE: 6, Agents.ALL: 3, Agents.SOME: 1})
+    weights = {fault: weight for fault, weight in _COMMON.items() if sometimes(0.85)}
+    for fault in FAULTS[len(_COMMON) :]:
+        is_possible = agents is not Agents.NONE or not fault.action.endswith("_agent")
+        if is_possible and sometimes(0.35 if fault.action in _FREQUENT else 0.1):
+            weights[fault] = 3
+    events = tuple(
+        Event(
+            weighted(chance, weights or _COMMON),
+            pause_s(),
+            pause_s() if sometimes(0.5) else None,
+            chance.getrandbits(32),
+        )
+        for _ in range(chance.randint(1, 6))
+    )
+    return Scenario(
+        seed,
+        layout,
+        events,
+        policy=weighted(chance, POLICIES),
+        agents=agents,
+        upgraded=weighted(chance, {(): 8, ("r1",): 1, ("r1", "r2"): 1}),
+        filtered=("r2",) if sometimes(0.05) else (),
+        has_stale_clients=sometimes(0.6),
+        flaps=sometimes(0.5),
+        wan_delay_s=weighted(chance, {0.0: 6, 0.002: 2, 0.02: 2}),
+        last_pause_s=chance.choice((pause_s(), 16.0)),
+    )
+
+
+def _layout(chance: random.Random) -> Layout:
+    topology = weighted(chance, _TOPOLOGIES)
+    durability = weighted(chance, {"": 6, "--durability strict": 1, "--durability strict-cross-site": 1})
+    rebuilds = "--rebuild-automatically" if chance.random() < 0.25 else ""
+    semi_sync = weighted(chance, {SemiSync.OFF: 4, SemiSync.DEFAULT_TIMEOUT: 3, SemiSync.NO_TIMEOUT: 1})
+    return Layout(
+        "drawn",
+        topology,
+        chance.choice(list(Flavor)),
+        SemiSync.OFF if durability else semi_sync,
+        chance.choice(list(OptionFile)),
+        stock_channels=chance.random() < 0.2,
+        sync_binlog=int(chance.random() < 0.85),
+        privileged_clients=chance.random() < 0.15,
+        co_primary="r1" if chance.random() < 0.04 else "",
+        fleet_policy=f"{durability} {rebuilds}".strip(),
+    )

@@ -1,0 +1,189 @@
+"""An operator's `primacy` commands, as calls of the API, and the remedies that primacy prints."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, suppress
+from datetime import timedelta
+from typing import Any, Final
+
+import grpc
+from google.protobuf.duration_pb2 import Duration
+from primacy.analysis.v1 import analysis_pb2
+from primacy.consensus.v1 import registry_pb2
+from primacy.discovery.v1 import discovery_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2, topology_pb2
+
+from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, RECOVERY, REGISTRY, TOPOLOGY, Api
+from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.grpc_client import follow
+from services.shared.runtime.status import parse_error
+from services.shared.runtime.system import new_uuid
+from tests.simulation.coverage import Coverage
+from tests.simulation.node import Installation, Node
+
+HOST: Final = "workstation"
+_TIMEOUT_S: Final = 15.0
+_ALTERNATIVES: Final = re.compile(r"[;,] (?:or|otherwise|if) ")
+_COMMAND: Final = re.compile(r"`primacy ([^`]+)`")
+_BY: Final = {"owner": "ann", "reason": "simulation"}
+_ENUMS: Final = {
+    "--mode": "mode",
+    "--loss": "loss_rule",
+    "--without": "without_observers",
+    "--durability": "durability",
+}
+_NUMBERS: Final = {"--max-lost": "max_lost_transactions", "--observers": "min_observers"}
+_SWITCHES: Final = {"--fence": "fence_required", "--rebuild-automatically": "rebuild_automatically"}
+
+Call = tuple[Api[Any], Any]
+
+
+def call_of(line: str) -> Call | None:
+    """Return the request of a command that changes something; None for any other command."""
+    match shlex.split(line):
+        case ["switchover", cluster, "--to", target]:
+            return RECOVERY, recovery_pb2.StartSwitchoverRequest(cluster=cluster, target=target, start_replication=True)
+        case ["failover", cluster]:
+            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster)
+        case ["failover", cluster, "--to", target]:
+            return RECOVERY, recovery_pb2.StartFailoverRequest(cluster=cluster, target=target)
+        case ["recover", instance]:
+            return RECOVERY, recovery_pb2.StartRecoveryRequest(instance=instance)
+        case ["rejoin", instance]:
+            return RECOVERY, recovery_pb2.StartRejoinRequest(instance=instance)
+        case ["rebuild", instance]:
+            return RECOVERY, recovery_pb2.StartRebuildRequest(instance=instance)
+        case ["acknowledge", "--rewind", instance, "--comment", _]:
+            return DISCOVERY, discovery_pb2.AcknowledgeRewindRequest(instance=instance)
+        case ["acknowledge", "--all", "--comment", comment]:
+            return RECOVERY, policy_pb2.AcknowledgeRequest(all=True, comment=comment)
+        case ["acknowledge", target, "--comment", comment]:
+            which: dict[str, Any] = {"instance" if ":" in target else "recovery_id": target}
+            return RECOVERY, policy_pb2.AcknowledgeRequest(comment=comment, **which)
+        case ["read-only", instance, value]:
+            return TOPOLOGY, topology_pb2.SetReadOnlyRequest(instance=instance, read_only=value == "on")
+        case ["relocate", instance, "--below", source]:
+            return TOPOLOGY, topology_pb2.RelocateRequest(instance=instance, source=source)
+        case ["replication", "start" | "restart" as verb, instance]:
+            return TOPOLOGY, getattr(topology_pb2, f"{verb.title()}ReplicationRequest")(instance=instance)
+        case ["replication", "repoint" | "reattach" as verb, instance]:
+            return TOPOLOGY, getattr(topology_pb2, f"{verb.title()}Request")(instance=instance)
+        case ["discover", instance]:
+            return DISCOVERY, discovery_pb2.DiscoverRequest(instance=instance)
+        case ["forget", instance]:
+            return DISCOVERY, discovery_pb2.ForgetRequest(instance=instance)
+        case ["downtime", "begin", instance]:
+            return REGISTRY, registry_pb2.BeginDowntimeRequest(instance=instance, duration=Duration(seconds=3600))
+        case ["downtime", "end", instance]:
+            return REGISTRY, registry_pb2.EndDowntimeRequest(instance=instance)
+        case ["setting", "set", name, value, *_]:
+            return REGISTRY, registry_pb2.SetSettingRequest(name=name, value=value)
+        case ["policy", "set", scope, *options] if "--plan" not in options:
+            return REGISTRY, registry_pb2.SetPolicyRequest(policy=_policy(scope, iter(options)), force=True)
+    return None
+
+
+def _policy(scope: str, options: Iterator[str]) -> registry_pb2.Policy:
+    policy = registry_pb2.Policy(fleet=True) if scope == "fleet" else registry_pb2.Policy(cluster_id=scope)
+    for option in options:
+        if option in _ENUMS:
+            name = f"{_ENUMS[option]}_{next(options)}".upper().replace("-", "_")
+            setattr(policy, _ENUMS[option], getattr(registry_pb2.Policy, name))
+        elif option in _NUMBERS:
+            setattr(policy, _NUMBERS[option], int(next(options)))
+        elif option in _SWITCHES:
+            setattr(policy, _SWITCHES[option], True)
+        elif option == "--block-period":
+            policy.block_period.FromJsonString(next(options))
+    return policy
+
+
+def alternatives(remedy: str) -> list[tuple[str, ...]]:
+    """Return the commands of each alternative in a remedy, without those that only show something."""
+    return [tuple(filter(call_of, _COMMAND.findall(text))) for text in _ALTERNATIVES.split(remedy)]
+
+
+class Workstation:
+    """A host outside the sites, from which an operator calls the nodes."""
+
+    def __init__(self, installation: Installation, nodes: Sequence[Node]) -> None:
+        self._world = installation.world
+        self._world.sites[HOST] = "office"
+        self._process = installation.process_on(HOST)
+        self._nodes = nodes
+
+    async def run(self, line: str) -> bool:
+        """Run `primacy LINE`, without waiting for a recovery that it starts; return whether it was accepted."""
+        call = call_of(line)
+        assert call is not None, line
+        problem = await self._process.spawn(self._send(*call))
+        self._world.note(f"primacy {line}{problem and f': {problem[:200]}'}")
+        return not problem
+
+    async def insist(self, line: str) -> None:
+        """Repeat a command until it is accepted."""
+        for _ in range(60):
+            if await self.run(line):
+                return
+            await asyncio.sleep(2)
+
+    async def _send(self, api: Api[Any], request: Any) -> str:
+        fields = request.DESCRIPTOR.fields_by_name
+        for name, value in {**_BY, "request_id": str(new_uuid())}.items():
+            if name in fields:
+                setattr(request, name, value)
+        try:
+            if "expected_epoch" in fields:
+                named = getattr(request, "cluster", "") or request.instance
+                request.expected_epoch = (await self._call(RECOVERY, recovery_pb2.GetEpochRequest(cluster=named))).epoch
+            if isinstance(request, discovery_pb2.AcknowledgeRewindRequest):  # Each node has its own record.
+                await asyncio.gather(*(self._ask(node, api, request) for node in self._nodes))
+                return ""
+            response = await self._call(api, request)
+        except grpc.aio.AioRpcError as error:
+            return parse_error(error).message
+        change = getattr(response, "change", None)
+        return "" if change is None or change.state == change.STATE_SUCCEEDED else change.refusal_reason or change.error
+
+    async def _call(self, api: Api[Any], request: Any) -> Any:
+        """Return the response of the first node that can give one, or raise `AioRpcError`."""
+        *others, last = sorted(self._nodes, key=lambda node: not node.leads)
+        for node in others:
+            try:
+                return await self._ask(node, api, request)
+            except grpc.aio.AioRpcError as error:
+                if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+                    raise
+        return await self._ask(last, api, request)
+
+    def _ask(self, node: Node, api: Api[Any], request: Any, timeout_s: float | None = _TIMEOUT_S) -> Any:
+        stub = api.stub(self._process.open_channel(node.address.endpoint(api.service)))
+        method: Callable[..., Awaitable[Any]] = getattr(stub, request.DESCRIPTOR.name.removesuffix("Request"))
+        return method(request, timeout=timeout_s)
+
+    async def remedies(self) -> list[str]:
+        """Return what `primacy findings` and `primacy status` advise now, the most severe first."""
+        findings = (await self._call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
+        health = await self._call(HEALTH, health_pb2.GetHealthRequest())
+        conditions = (condition for cluster in health.clusters for condition in cluster.conditions)
+        problems = sorted((*findings, *conditions), key=lambda problem: -problem.severity)
+        return list(dict.fromkeys(problem.remedy for problem in problems if problem.remedy))
+
+    async def count_findings(self, coverage: Coverage) -> None:
+        """Count the findings of one node, until cancelled."""
+        kinds: dict[str, int] = {}
+        while True:
+            call = self._ask(self._nodes[-1], ANALYSIS, analysis_pb2.WatchFindingsRequest(), None)
+            with suppress(DependencyUnavailable):
+                async with aclosing(follow(call, "analysis", timedelta(seconds=5))) as messages:
+                    async for message in messages:
+                        for finding in message.changed:
+                            if kinds.get(finding.instance) != finding.kind:
+                                kinds[finding.instance] = finding.kind
+                                name = analysis_pb2.FindingKind.Name(finding.kind)
+                                coverage.count("rules", name.removeprefix("FINDING_KIND_").lower())
+            await asyncio.sleep(1)
