@@ -256,6 +256,7 @@ class _Logins:
     def __init__(self, node: RecoveryNode) -> None:
         self._node = node
         self.problems: Mapping[str, Condition] = {}
+        self.rebuild_obstacles: Mapping[str, str] = {}
 
     @property
     def checked(self) -> Sequence[str]:
