@@ -66,6 +66,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "discover": "topology:discover",
         "forget": "topology:forget",
         "name": "registry.items:name",
+        "site": "registry.items:site",
         "tag": "registry.items:tag",
         "pool": "registry.items:pool",
         "server-key": "registry.items:server_key",

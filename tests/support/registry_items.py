@@ -55,6 +55,11 @@ def rule_item(instance: InstanceKey, rule: PromotionRule, by: pb.Written = _NOBO
     return pb.InstancePromotionRule(instance=key_to_proto(instance), rule=rule_to_proto(rule), written=by)
 
 
+def site_item(instance: InstanceKey, site: str) -> pb.InstanceSite:
+    """Return the site of an instance."""
+    return pb.InstanceSite(instance=key_to_proto(instance), site=site)
+
+
 def tag_item(instance: InstanceKey, name: str, value: str = "") -> pb.Tag:
     """Return a tag."""
     return pb.Tag(instance=key_to_proto(instance), name=name, value=value)

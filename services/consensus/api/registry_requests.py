@@ -117,6 +117,7 @@ KINDS: Final[Mapping[str, Kind]] = {
         Kind("downtime", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=MAX_DOWNTIME_MS),
         Kind("maintenance", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=30 * DAY_MS),
         Kind("promotion_rule", ("instance",), required=("rule",)),
+        Kind("instance_site", ("instance",), required=("site",)),
         Kind("tag", ("instance", "name")),
         Kind("server_key", ("instance",), required=("fingerprint",)),
         Kind("durability_state", ("cluster_id",)),

@@ -1,4 +1,4 @@
-"""Views of the registry and of the effective policy: downtimes, promotion rules, tags, pools, names, settings."""
+"""Views of the items of the registry, and of the effective policy."""
 
 from __future__ import annotations
 
@@ -63,6 +63,9 @@ def _sentences(item: Any) -> tuple[str, str]:
             subject = f"The promotion rule of {endpoint_text(item.instance)}"
             rule = enum_word(topology_pb2.PromotionRule, item.rule)
             return f"{subject} is now {rule}{_until(item)}", f"{subject} was deleted"
+        case registry_pb2.InstanceSite():
+            subject = f"The site of {endpoint_text(item.instance)}"
+            return f"{subject} is now {item.site}", f"{subject} is no longer set"
         case registry_pb2.Tag():
             server, tag = endpoint_text(item.instance), f"{item.name}={item.value}" if item.value else item.name
             return f"{server} now has the tag {tag}", f"{server} no longer has the tag {tag}"
@@ -100,6 +103,10 @@ def _rule(item: registry_pb2.InstancePromotionRule) -> Cells:
     return strong(endpoint_text(item.instance)), word, _expiry(item)
 
 
+def _site(item: registry_pb2.InstanceSite) -> Cells:
+    return strong(endpoint_text(item.instance)), item.site
+
+
 def _tag(item: registry_pb2.Tag) -> Cells:
     return strong(endpoint_text(item.instance)), f"{item.name}={item.value}" if item.value else item.name
 
@@ -134,6 +141,7 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
     "Downtime": (_downtime, "there are no downtimes"),
     "Maintenance": (_maintenance, "nothing is in maintenance"),
     "InstancePromotionRule": (_rule, "there are no promotion rules: all instances are neutral"),
+    "InstanceSite": (_site, "no sites are set"),
     "Tag": (_tag, "there are no tags"),
     "ServerKey": (_server_key, "no keys are pinned"),
     "Pool": (_pool, "there are no pools"),

@@ -7,7 +7,7 @@ that a hanging query does not delay a probe.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -141,6 +141,15 @@ class Annotations:
             semi_sync_priority=instance.semi_sync.priority,
         )
 
+    def drop_stored_site(self, key: InstanceKey) -> None:
+        """Drop the restored site of an instance once the registry is known: it may have been set there, and deleted.
+
+        With `labels_query` it stays until that succeeds.
+        """
+        if LABELS not in self._classifiers.queries:
+            site = self._classifiers.by_patterns(key).data_center
+            self._classified[key] = replace(self.classification(key), data_center=site)
+
     def forget(self, key: InstanceKey) -> None:
         """Remove an instance."""
         self._classified.pop(key, None)
@@ -162,14 +171,16 @@ class Annotations:
         """Return the queries that failed on an instance."""
         return self._gaps.get(key, ())
 
-    def of_instance(self, instance: Instance, cluster_id: str, now: datetime) -> dict[str, Any]:
+    def of_instance(
+        self, instance: Instance, other_endpoints: Iterable[InstanceKey], cluster_id: str, now: datetime
+    ) -> dict[str, Any]:
         """Return the fields of an instance that come from here, by name."""
         known, registry = self.classification(instance.key), self.registry
         downtime = registry.downtime_of(cluster_id, instance.key, now)
         maintenance = registry.maintenance_of(cluster_id, instance.key, now)
         rule = registry.rule_of(instance.key)
         facts: dict[str, Any] = {
-            "data_center": known.data_center or "",
+            "data_center": registry.site_of((instance.key, *other_endpoints)) or known.data_center or "",
             "region": known.region or "",
             "environment": known.environment or "",
             "alias": known.instance_alias or "",

@@ -93,6 +93,7 @@ class Topology:
             self.instances[instance.key] = instance
             self._read[instance.key] = None
             self._annotations.remember(instance)
+        self._with_stored_site = {instance.key for instance in remembered.instances if instance.data_center}
         self.endpoints = Endpoints(self.instances, self.named_by)
         self._membership.place(set(self.instances))
         self._clusters.derive(self._membership.cluster_ids)
@@ -302,6 +303,11 @@ class Topology:
         clusters = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
         named = {scope.instance for scope in scopes if scope.instance in self.instances}
         touched = {*clusters, *map(self._membership.cluster_id, named)}
+        if registry is not before:
+            for key in sorted(self._with_stored_site & self.instances.keys()):
+                self._annotations.drop_stored_site(key)
+                named.add(key)
+            self._with_stored_site.clear()
         return self._publish(named.union(*map(self.members, clusters)), now, touched=touched)
 
     def around(self, key: InstanceKey) -> frozenset[InstanceKey]:
@@ -329,7 +335,7 @@ class Topology:
         if key not in self.instances:
             known = self.instances[old]
             self._membership.enter(key, known.cluster_id)
-            self._annotations.remember(altered(known, key=key))
+            self._annotations.remember(altered(known, key=key, data_center=self.classification(old).data_center or ""))
             self.instances[key] = Instance(key, first_seen_time=known.first_seen_time, rewind=known.rewind)
 
     def has_replicas(self, key: InstanceKey) -> bool:
@@ -485,7 +491,8 @@ class Topology:
         if left_over != instance.channels_left_over:
             instance = altered(instance, channels_left_over=left_over)
         cluster_id = self._membership.cluster_id(instance.key)
-        facts = self._annotations.of_instance(instance, cluster_id, now)
+        other_endpoints = self.endpoints.others(instance.key)
+        facts = self._annotations.of_instance(instance, other_endpoints, cluster_id, now)
         co_primary = self._graph.is_co_primary(instance.key)
         published = self.instances.get(instance.key, instance)
         errant = self._comparison.errant(instance, published, co_primary=co_primary)
@@ -500,7 +507,7 @@ class Topology:
             errant_gtid_set=errant.gtids,
             errant_gtid_unknown_reason=errant.unknown_reason,
             other_cluster_ids=self._membership.other_clusters(instance),
-            other_endpoints=self.endpoints.others(instance.key),
+            other_endpoints=other_endpoints,
             addresses=self.names.addresses(instance.key.host) or instance.addresses,
             rewind=self._rewinds.get(instance.key, published.rewind),
             unread_endpoints=self._unread.get(instance.key, published.unread_endpoints),

@@ -70,7 +70,7 @@ def why_unattainable(situation: Situation) -> str:
 
 def _why_none_acknowledges(durability: Durability, primary: Instance, replicas: Iterable[Instance]) -> str:
     if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
-        return f"the data centre of {primary.key} is unknown: set discovery.labels_query or discovery.host_pattern"
+        return f"the site of {primary.key} is unknown: run `primacy site set HOST:PORT SITE` for each server"
     if not any(should_acknowledge(durability, primary, replica) for replica in replicas):
         where = f" outside {primary.data_center}" if durability is Durability.STRICT_CROSS_SITE else ""
         return f"{primary.key} has no running replica{where} that can acknowledge, so no commit would complete"

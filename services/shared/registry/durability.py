@@ -54,7 +54,7 @@ def why_not_in_force(durability: Durability, primary: Instance, members: Iterabl
         return f"its wait point is {state.wait_point or 'unknown'}"
     if durability is Durability.STRICT_CROSS_SITE:
         if not primary.data_center:
-            return "its data centre is unknown"
+            return "its site is unknown"
         for replica in members:
             is_connected = primary.key in replica.sources and not replica.reading.has_failed
             if is_connected and may_acknowledge(replica) and not _is_remote(replica, primary):

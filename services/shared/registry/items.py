@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -52,6 +52,7 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "downtime": ("downtimes", Scope.of),
     "maintenance": ("maintenances", Scope.of),
     "promotion_rule": ("rules", lambda rule: key_from_proto(rule.instance)),
+    "instance_site": ("sites", lambda site: key_from_proto(site.instance)),
     "tag": ("tags", lambda tag: (key_from_proto(tag.instance), tag.name)),
     "pool": ("pools", lambda pool: pool.name),
     "cluster_name": ("names", lambda name: name.cluster_id),
@@ -84,6 +85,7 @@ class Registry:
     policies: Mapping[Scope, pb.Policy] = field(default_factory=dict)
     settings: Mapping[str, pb.Setting] = field(default_factory=dict)
     durability: Mapping[str, pb.DurabilityState] = field(default_factory=dict)
+    sites: Mapping[InstanceKey, pb.InstanceSite] = field(default_factory=dict)
     policy_revision: int = 0
 
     def after(self, message: pb.WatchRegistryResponse, *, first: bool = False) -> Registry:
@@ -110,6 +112,7 @@ class Registry:
         """Return the scopes of all items that have changed, except policies and settings."""
         spans = _changed(before.downtimes, self.downtimes) | _changed(before.maintenances, self.maintenances)
         instances = _changed(before.rules, self.rules) | {key for key, _ in _changed(before.tags, self.tags)}
+        instances |= _changed(before.sites, self.sites)
         for name in _changed(before.pools, self.pools):
             pools = (registry.pools[name] for registry in (before, self) if name in registry.pools)
             instances |= {key_from_proto(endpoint) for pool in pools for endpoint in pool.instances}
@@ -150,6 +153,13 @@ class Registry:
     def rule_of(self, instance: InstanceKey) -> PromotionRule | None:
         item = self.rules.get(instance)
         return None if item is None else rule_from_proto(item.rule)
+
+    def site_of(self, endpoints: Iterable[InstanceKey]) -> str:
+        """Return the site of a server, from the first of its endpoints for which one is set; empty = none is."""
+        for endpoint in endpoints:
+            if endpoint in self.sites:
+                return self.sites[endpoint].site
+        return ""
 
     def next_change(self, now: datetime) -> datetime | None:
         """Return when the next downtime or maintenance begins or ends; None = none does."""

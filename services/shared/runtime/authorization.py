@@ -212,6 +212,7 @@ _NAMING_TARGETS: Final = frozenset(
     {
         *("StartRecovery", "StartFailover", "StartSwitchover", "StartRejoin", "Acknowledge"),
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
+        *("SetSite", "DeleteSite"),
     }
 )
 """Methods whose requests name all that they change; so do those of `TopologyService`."""

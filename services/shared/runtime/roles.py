@@ -85,10 +85,10 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     },
     "primacy.consensus.v1.PrimaryService": {_V: "GetPrimary WatchPrimary ListPrimaries WatchPrimaries"},
     "primacy.consensus.v1.RegistryService": {
-        _V: "ListDowntimes ListMaintenances ListPromotionRules ListTags "
+        _V: "ListDowntimes ListMaintenances ListPromotionRules ListSites ListTags "
         "ListPools ListClusterNames ListPolicies ListSettings ListServerKeys ListDurabilityStates WatchRegistry",
         _O: "BeginDowntime EndDowntime BeginMaintenance EndMaintenance SetPromotionRule DeletePromotionRule SetTag "
-        "DeleteTag SetPool DeletePool SetClusterName DeleteClusterName DeleteServerKey",
+        "DeleteTag SetSite DeleteSite SetPool DeletePool SetClusterName DeleteClusterName DeleteServerKey",
         _A: "SetPolicy DeletePolicy DeleteDurabilityState SetSetting DeleteSetting",
     },
     "primacy.consensus.v1.AuditService": {_V: "ListAuditRecords"},

@@ -19,7 +19,7 @@ from services.shared.registry.items import Registry, Scope
 from services.shared.topology.channel import ChannelSettings
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.reading import ReadingGap
-from tests.support.registry_items import downtime_item, pool_item, registry_of, rule_item, tag_item, written
+from tests.support.registry_items import downtime_item, pool_item, registry_of, rule_item, site_item, tag_item, written
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, result
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 
@@ -146,6 +146,25 @@ def test_endpoint_that_a_server_names_is_followed_where_the_list_allows_it(host:
         assert bool(reason) is not follows
         assert follows or f"primacy discover {named}" in reason
     assert not filters.refusal(named), "a person may always name it"
+
+
+def test_site_from_the_registry_overrides_the_pattern_until_it_is_deleted() -> None:
+    topology = topology_of(P, R1, classifiers=Classifiers({}, re.compile("^(?P<data_center>p)$")))
+    delta = topology.apply_registry(registry_of(site_item(P.key, "dc1"), site_item(R1.key, "dc2")), at(5))
+    assert [delta.changed[server.key].data_center for server in (P, R1)] == ["dc1", "dc2"]
+    delta = topology.apply_registry(registry_of(), at(6))
+    assert [delta.changed[server.key].data_center for server in (P, R1)] == ["p", ""]
+
+
+def test_stored_site_applies_after_a_restart_only_until_the_registry_is_known() -> None:
+    stored = [replace(server, data_center="dc1", cluster_id="c") for server in (P, R1)]
+    topology = Topology(Limits(), Remembered(tuple(stored)))
+    topology.renew(R1.key, at(1))
+    assert topology.instances[R1.key].data_center == "dc1"
+    topology.apply_registry(registry_of(site_item(P.key, "dc1")), at(2))
+    assert [topology.instances[server.key].data_center for server in (P, R1)] == ["dc1", ""]
+    topology.apply_registry(registry_of(), at(3))
+    assert topology.instances[P.key].data_center == ""
 
 
 def test_filters_end_the_way_up_and_down() -> None:

@@ -1,4 +1,4 @@
-"""Commands for downtimes, maintenances, promotion rules, tags, pools, names, keys of servers and settings."""
+"""Commands for downtimes, maintenances, promotion rules, sites, tags, pools, names, keys of servers and settings."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ from services.ctl.session import CommandSession, command
 downtime = typer.Typer(help="Suspend the automatic recovery of a server or a cluster.", no_args_is_help=True)
 maintenance = typer.Typer(help="Reserve a server or a cluster for exclusive work.", no_args_is_help=True)
 rule = typer.Typer(help="Prefer a replica as the new primary, or exclude it.", no_args_is_help=True)
+site = typer.Typer(help="Record in which data centre or availability zone a server is.", no_args_is_help=True)
 tag = typer.Typer(help="Tag servers. Tags do not affect recoveries.", no_args_is_help=True)
 pool = typer.Typer(help="Keep named sets of servers.", no_args_is_help=True)
 name = typer.Typer(help="Give a cluster an alias and a domain.", no_args_is_help=True)
@@ -120,6 +121,25 @@ def delete_rule(instance: InstanceArgument) -> None:
 @item_command(rule, "list", pb.ListPromotionRulesRequest)
 def list_rules(instance: OnlyInstanceArgument = "", fresh: FreshOption = False) -> None:
     """List promotion rules."""
+
+
+@item_command(site, "set", pb.SetSiteRequest)
+def set_site(
+    instance: InstanceArgument,
+    site: Annotated[str, typer.Argument(metavar="SITE", help="Name of the site, such as dc1.")],
+    force: ForceOption = False,
+) -> None:
+    """Set the site of an instance. It overrides discovery.labels_query and discovery.host_pattern."""
+
+
+@item_command(site, "unset", pb.DeleteSiteRequest)
+def unset_site(instance: InstanceArgument) -> None:
+    """Delete the site that was set for an instance. Exit code 3 if there is none."""
+
+
+@item_command(site, "list", pb.ListSitesRequest)
+def list_sites(instance: OnlyInstanceArgument = "", fresh: FreshOption = False) -> None:
+    """List the sites that were set."""
 
 
 @command(tag, "set")

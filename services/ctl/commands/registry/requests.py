@@ -66,7 +66,7 @@ def item_command(
         if name == "set":
             named = {field for field, value in given.items() if value is not None} - {"force", *by.fields}
             asked.update_mask.paths.extend(sorted(named))
-        await write(session, method, asked, subject=subject, removes=name in ("delete", "end"))
+        await write(session, method, asked, subject=subject, removes=name in ("delete", "unset", "end"))
 
     async def show(session: CommandSession, *, fresh: bool, subject: str = "", **given: Any) -> None:
         await show_list(session, method, request(**fields_of(request, given)), fresh=fresh, subject=subject)

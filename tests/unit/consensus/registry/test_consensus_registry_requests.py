@@ -57,6 +57,7 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
             pb.DeleteTagRequest,
             "db1:3306 rack",
         ),
+        ("instance_site", pb.SetSiteRequest(instance=DB1, site="dc1", **ORIGIN), pb.DeleteSiteRequest, "db1:3306"),
         ("pool", pb.SetPoolRequest(name="readers", instances=[DB1], **ORIGIN), pb.DeletePoolRequest, "readers"),
         (
             "cluster_name",

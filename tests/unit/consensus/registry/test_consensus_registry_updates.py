@@ -26,6 +26,7 @@ KEYS: dict[str, Fields] = {
     "SetPolicy": {"fleet": True},
     "SetClusterName": {"cluster_id": CLUSTER},
     "SetPromotionRule": {"instance": "db1:3306"},
+    "SetSite": {"instance": "db1:3306"},
     "SetTag": {"instance": "db1:3306", "name": "rack"},
     "SetPool": {"name": "readers"},
     "SetSetting": {"name": "recoveries"},
