@@ -40,6 +40,7 @@ nav:
           - how-to/kubernetes.md
           - how-to/migrating-from-orchestrator.md
           - how-to/security.md
+          - how-to/audit.md
           - how-to/sizing.md
       - Configure:
           - how-to/discovery.md
@@ -70,6 +71,7 @@ nav:
   - Concepts:
       - concepts/architecture.md
       - concepts/safety.md
+      - concepts/hostile-servers.md
       - concepts/health.md
       - concepts/analysis.md
       - concepts/consensus-proof.md

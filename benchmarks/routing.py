@@ -51,7 +51,7 @@ async def _measure(count: int, runs: int, directory: Path) -> None:
     async with AsyncExitStack() as stack:
         endpoints, proxies = [], []
         for node in nodes:
-            port = await stack.enter_async_context(node.behind_gateway(roles_file=authority.roles_file, **files))
+            port = await stack.enter_async_context(node.behind_gateway(None, **files))
             endpoints.append(f"{HOST}:{port}")
         for _ in range(count):
             port = ports_in_a_row(3)

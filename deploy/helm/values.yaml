@@ -7,7 +7,7 @@ imagePullSecrets: []
 # 3 or 5. It cannot be changed after the installation.
 nodes: 3
 
-# Required: a Secret with ca.pem, roles.json, POD.pem and POD.key for each pod, and the files that `config` names.
+# Required: a Secret with ca.pem, POD.pem and POD.key for each pod, and the files that `config` names.
 secretName: ""
 
 # primacy.toml. The chart adds the names, addresses and certificates of the nodes.

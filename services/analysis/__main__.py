@@ -23,6 +23,7 @@ from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
 from services.shared.runtime.telemetry import Telemetry
+from services.shared.runtime.trust_source import TrustFollower
 from services.shared.runtime.values import EXIT_CONFIG
 
 log = logging.getLogger(__name__)
@@ -51,6 +52,7 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
             api.errors,
             api.services,
             interceptors=[*telemetry.interceptors, *api.interceptors],
+            trust=TrustFollower(settings.consensus_endpoint, settings),
             audit=to_consensus(settings.consensus_endpoint, settings),
         )
         api.add_servicers(server.grpc)

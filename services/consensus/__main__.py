@@ -115,7 +115,10 @@ async def _serve(
     """Serve until asked to stop; return why the member must restart with an empty store, or None."""
     stopped = stop_signal()
     _log_stored_state(settings, stored)
-    node = Node(settings, store, stored, statistics)
+    try:
+        node = Node(settings, store, stored, statistics)
+    except (OSError, ValueError) as error:
+        _refuse(EXIT_CONFIG, f"cannot use a file of this node: {error}")
     try:
         port, raft_port = node.listen()
     except (RuntimeError, UnsafeListener) as error:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import grpc
 from primacy.consensus.v1 import (
+    access_pb2_grpc,
     audit_pb2_grpc,
     consensus_pb2_grpc,
     journal_pb2_grpc,
@@ -18,6 +19,7 @@ from primacy.consensus.v1 import (
 )
 from primacy.consensus.v1.state_pb2 import AddAuditRecordsRequest
 
+from services.consensus.api.access_server import AccessServicer
 from services.consensus.api.group_server import GroupServicer
 from services.consensus.api.journal_server import AuditServicer, JournalServicer
 from services.consensus.api.lease_server import LeaseServicer
@@ -33,6 +35,7 @@ from services.consensus.group_changes import GroupAdministration, GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.member_loop import MemberLoop
 from services.consensus.member_rejoin import Rejoin
+from services.consensus.member_trust import MemberTrust
 from services.consensus.server import DOMAIN, ERRORS, FORWARDED_SERVICES, SERVICES
 from services.consensus.settings import ConsensusSettings, nanoseconds
 from services.shared.runtime.assembly import Api, OpenChannel
@@ -58,6 +61,7 @@ class ConsensusPorts:
         unreached: Returns the members without a connection to this one.
         peer_infos: Returns what each member reported in its newest handshake, this one included.
         open_channel: For discovery on this node.
+        trust: That of the member's listeners, which their owner keeps up to date; None = it has none.
     """
 
     loop: MemberLoop
@@ -68,6 +72,7 @@ class ConsensusPorts:
     peer_infos: Callable[[], Mapping[int, PeerInfo]]
     rejoin: Rejoin
     open_channel: OpenChannel
+    trust: MemberTrust | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,13 +124,15 @@ def assemble(settings: ConsensusSettings, ports: ConsensusPorts) -> ConsensusSer
     )
     audit, servers = AuditServicer(app), KnownServers(settings.discovery_endpoint, ports.open_channel)
     group = GroupServicer(app, changes, administration, ports.rejoin, settings.configuration())
+    trust = ports.trust or MemberTrust(settings, ports.loop)
 
     def add_forwarded_servicers(server: grpc.aio.Server) -> None:
         consensus_pb2_grpc.add_GroupServiceServicer_to_server(group, server)
         registry = RegistryServicer(app, servers)  # type: ignore[abstract]  # It adds most methods when it begins.
         registry_pb2_grpc.add_RegistryServiceServicer_to_server(registry, server)
         primary_pb2_grpc.add_PrimaryServiceServicer_to_server(PrimaryServicer(app), server)
-        state_pb2_grpc.add_StateServiceServicer_to_server(StateServicer(app, registry, audit), server)
+        state_pb2_grpc.add_StateServiceServicer_to_server(StateServicer(app, registry, audit, trust), server)
+        access_pb2_grpc.add_AccessServiceServicer_to_server(AccessServicer(app, trust), server)
         journal_pb2_grpc.add_JournalServiceServicer_to_server(JournalServicer(app), server)
         audit_pb2_grpc.add_AuditServiceServicer_to_server(audit, server)
 

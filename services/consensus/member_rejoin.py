@@ -103,6 +103,7 @@ class Rejoin:
         replace_store: Callable[[str], None],
         *,
         store_replaced: bool,
+        signs: bool = False,
     ) -> None:
         """Create the task.
 
@@ -111,6 +112,7 @@ class Rejoin:
             listed: Members in the settings; asked in addition to those in the store.
             replace_store: Stops this member and starts it again with an empty store; takes the reason.
             store_replaced: The store is an empty one that replaced an untrusted one.
+            signs: The node has a signing key, which ends with its member id.
         """
         self._loop = loop
         self._caller = caller
@@ -118,6 +120,7 @@ class Rejoin:
         self._listed = listed
         self._replace_store = replace_store
         self._store_replaced = store_replaced
+        self._signs = signs
         self._reported = ""
 
     async def ask(self, *, force: bool, validate_only: bool) -> str:
@@ -133,6 +136,11 @@ class Rejoin:
         why = self._problem()
         if not why:
             raise RejoinRefused("its store is healthy; use `primacy consensus replace` to move the member")
+        if self._signs:
+            raise RejoinRefused(
+                "a new member needs new keys; stop the node, empty its data directory, "
+                f"and run `primacy join --replace {self._myself.name}` with a token of `primacy invite`"
+            )
         blocker = "" if force else await self._blocker()
         if blocker:
             raise RejoinRefused(

@@ -20,6 +20,7 @@ from services.consensus.core.state.group import FIRST_GROUP_VERSION, PeerInfo
 from services.consensus.core.state.machine import Machine
 from services.consensus.member_loop import EXIT_HALTED, MemberLoop
 from services.consensus.member_rejoin import Rejoin, RemoteGroup
+from services.consensus.member_trust import MemberTrust
 from services.consensus.ports import Report, Store, StoredState, TraceObserver
 from services.consensus.server import DOMAIN, ERRORS, ApiServer
 from services.consensus.settings import ConsensusSettings, nanoseconds
@@ -110,6 +111,7 @@ class Node:
             observers=observers,
         )
         methods = MethodTable()
+        self._trust = MemberTrust(settings, self.loop)
         self._transport = PeerTransport(
             settings,
             pb.Hello(
@@ -126,6 +128,7 @@ class Node:
             ERRORS,
             DOMAIN,
             adopt=self._adopt_group,
+            trust=self._trust.of_peers,
         )
         forwarder = self._transport.forwarder
         self._rejoin = Rejoin(
@@ -135,6 +138,7 @@ class Node:
             listed,
             self._replace_store,
             store_replaced=bool(stored.listed_id),
+            signs=self._trust.own_signer(member.member_id) is not None,
         )
         ports = ConsensusPorts(
             loop=self.loop,
@@ -145,6 +149,7 @@ class Node:
             peer_infos=self._peer_infos,
             rejoin=self._rejoin,
             open_channel=partial(open_channel, settings=settings),
+            trust=self._trust,
         )
         self._service = service = assemble(settings, ports)
         self.app = service.app
@@ -156,6 +161,7 @@ class Node:
             self.app,
             service.api,
             service.add_audit_records,
+            self._trust.of_api,
             interceptors=() if self._tracing is None else (self._tracing.interceptor(),),
         )
         self._writer = StoreWriter(store, self._report, settings.store_fatal.total_seconds())
@@ -174,6 +180,7 @@ class Node:
         await self._transport.start()
         await self._api.start()
         parts = [self._transport.run(), self._api.keep_health(), self._service.run(), self._rejoin.run()]
+        parts += [self._trust.follow_log(), self._trust.follow_leader(self.app)]
         if self._metrics is not None:
             parts.append(self._metrics.run(self.app, self._service.holders, self._statistics))
         self._tasks = [run_part(part, self._halt) for part in parts]

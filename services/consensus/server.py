@@ -20,6 +20,7 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.status import COMMON_ERRORS, ErrorRule, ErrorTable
+from services.shared.runtime.trust_source import TrustSource
 
 _REGISTRY: Final = "/primacy.consensus.v1.RegistryService/"
 
@@ -37,6 +38,7 @@ SERVICES: Final = tuple(
         "PrimaryService",
         "GroupService",
         "RegistryService",
+        "AccessService",
         "AuditService",
         "LeaseService",
         "JournalService",
@@ -65,6 +67,7 @@ ERRORS: Final[ErrorTable] = {
     errors.ItemUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "ITEM_UNKNOWN"),
     errors.ItemChanged: ErrorRule(grpc.StatusCode.ABORTED, "ITEM_CHANGED"),
     errors.MembersChanged: ErrorRule(grpc.StatusCode.ABORTED, "MEMBERS_CHANGED"),
+    errors.KeyRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "KEY_REFUSED"),
     errors.RegistryFull: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "REGISTRY_FULL"),
     errors.MaintenanceHeld: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "MAINTENANCE_HELD"),
     errors.AliasTaken: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ALIAS_TAKEN"),
@@ -100,6 +103,7 @@ class ApiServer:
         app: ConsensusApp,
         api: Api,
         add_audit_records: Send,
+        trust: TrustSource,
         interceptors: Sequence[grpc.aio.ServerInterceptor] = (),
     ) -> None:
         """Create the server in its event loop; `interceptors` run outside those of the API."""
@@ -113,6 +117,7 @@ class ApiServer:
             api.errors,
             api.services,
             interceptors=(*interceptors, *api.interceptors),
+            trust=trust,
             audit=add_audit_records,
             replaced=partial(replaced_by, app),
             discovery_endpoint=settings.discovery_endpoint,

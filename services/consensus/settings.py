@@ -96,10 +96,6 @@ class ConsensusSettings(ServiceSettings):
     member_id: int = Field(default=0, ge=0, le=_MAX_MEMBER_ID)
     """Makes this node wait to be added to an existing group under this id, which was never used before. `primacy init`
     and `primacy join` write it."""
-    peer_names: tuple[str, ...] = ()
-    """Certificate names, or patterns such as `*.primacy.example.org`, of members that this one may not know yet:
-    members of the group that it joins, or members that are added while it is down. Known members need not be
-    listed."""
     profile: Literal["lan", "wan"] = "lan"
     """`lan`: heartbeat 60 ms, election after 300 to 600 ms. `wan`, for round trips of more than 30 ms between nodes:
     heartbeat 200 ms, election after 1.2 to 2.4 s. Use the same on all nodes."""

@@ -1,10 +1,9 @@
-"""A private certificate authority as PEM files in a directory, and the roles file beside the certificates."""
+"""A private certificate authority as PEM files in a directory."""
 
 from __future__ import annotations
 
-import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -16,8 +15,7 @@ from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.certificates import Signer, key_pem, new_key
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.private_files import create_private, replace_file
-from services.shared.runtime.roles import Grant, Role, Roles
-from services.shared.runtime.values import config_path
+from services.shared.runtime.roles import Grant
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,24 +54,11 @@ class Authority:
         return files
 
 
-ROLES_FILE: Final = "roles.json"
 HERE: Final = Path("certs")
 _NAME: Final = re.compile(r"\w[\w.@-]*", re.ASCII)
 
 DirectoryOption = Annotated[
     Path, typer.Option("--directory", "-d", file_okay=False, callback=Path.absolute, help="Directory of the files.")
-]
-RolesDirectoryOption = Annotated[
-    Path,
-    typer.Option(
-        "--directory",
-        "-d",
-        file_okay=False,
-        callback=Path.absolute,
-        default_factory=lambda: config.parent if (config := config_path(os.environ)) else HERE,
-        show_default=False,
-        help=f"Directory of {ROLES_FILE}. Default: that of primacy.toml on a node, else {HERE}.",
-    ),
 ]
 RoleOption = Annotated[
     str, typer.Option(help="viewer, operator, operator@PATTERN (only for clusters whose alias matches) or admin.")
@@ -81,7 +66,7 @@ RoleOption = Annotated[
 
 
 def check_name(name: str) -> None:
-    """Raise `CtlError` unless a name is valid in the roles file and as a file name."""
+    """Raise `CtlError` unless a name is valid in a certificate and as a file name."""
     if not _NAME.fullmatch(name) or name == "ca":
         raise CtlError(f"{name!r} cannot be a name: letters, digits and ._@- only", Exit.USAGE)
 
@@ -89,35 +74,9 @@ def check_name(name: str) -> None:
 def parse_grant(role: str) -> Grant:
     """Return the role of a person or a program; raise `CtlError` if there is no such role."""
     try:
-        grant = Grant.parse(role)
+        return Grant.of_person(role)
     except ValueError as error:
         raise CtlError(str(error), Exit.USAGE) from None
-    if grant.role in (Role.NODE, Role.REVOKED, Role.AGENT):
-        raise CtlError(f"{role!r} is not a role: use viewer, operator or admin", Exit.USAGE)
-    return grant
-
-
-def read_roles(directory: Path) -> Roles:
-    """Return the roles in a directory, none if it has no roles file; raise `CtlError` if they cannot be read."""
-    file = directory / ROLES_FILE
-    try:
-        return Roles.parse(file.read_text(encoding="utf-8")) if file.exists() else Roles()
-    except OSError as error:
-        raise unusable(directory, error) from None
-    except ValueError as error:
-        raise CtlError(f"{file}: {error}", Exit.REFUSED) from None
-
-
-def change_roles(directory: Path, change: Callable[[Roles], Roles]) -> Path:
-    """Replace the roles file atomically, as services may read it at any time; return its path, or raise `CtlError`."""
-    changed = change(read_roles(directory))
-    file = directory / ROLES_FILE
-    try:
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        replace_file(file, changed.as_text().encode(), 0o644)
-    except OSError as error:
-        raise unusable(directory, error) from None
-    return file
 
 
 def unusable(directory: Path, error: OSError) -> CtlError:

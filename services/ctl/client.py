@@ -21,7 +21,14 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast
 
 import grpc
 from primacy.analysis.v1 import analysis_pb2_grpc
-from primacy.consensus.v1 import audit_pb2_grpc, consensus_pb2, consensus_pb2_grpc, primary_pb2_grpc, registry_pb2_grpc
+from primacy.consensus.v1 import (
+    access_pb2_grpc,
+    audit_pb2_grpc,
+    consensus_pb2,
+    consensus_pb2_grpc,
+    primary_pb2_grpc,
+    registry_pb2_grpc,
+)
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.recovery.v1 import (
     export_pb2_grpc,
@@ -99,6 +106,7 @@ TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
 EXPORTS: Final = Api(Service.RECOVERY, export_pb2_grpc.ExportServiceStub)
 NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
 GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)
+ACCESS: Final = Api(Service.CONSENSUS, access_pb2_grpc.AccessServiceStub)
 AUDIT: Final = Api(Service.CONSENSUS, audit_pb2_grpc.AuditServiceStub)
 PRIMARIES: Final = Api(Service.CONSENSUS, primary_pb2_grpc.PrimaryServiceStub)
 REGISTRY: Final = Api(Service.CONSENSUS, registry_pb2_grpc.RegistryServiceStub)

@@ -15,8 +15,15 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.certificates import PrivateKey
-from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
+from services.shared.runtime.certificates import PrivateKey, private_key
+from services.shared.runtime.enrollment import (
+    KEY_REFUSED,
+    PATH,
+    Enrollment,
+    EnrollmentRequest,
+    Invitation,
+    authority_pin,
+)
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.status import shown
 
@@ -24,19 +31,39 @@ _TIMEOUT_S: Final = 30.0
 _LONGEST_RESPONSE: Final = 4 << 20
 
 
-def enroll(node: NodeAddress, invitation: Invitation, key: PrivateKey) -> tuple[bytes, Enrollment]:
+class KeyRefused(CtlError):
+    """The group gives no certificate for this key."""
+
+
+def enroll_file(node: NodeAddress, invitation: Invitation, key_file: Path, name: str = "") -> tuple[bytes, Enrollment]:
+    """Enroll the key in a file, which is created if it is missing, and replaced if the group refuses it.
+
+    Raises:
+        CtlError: As in `enroll`.
+        OSError: The file cannot be used.
+        ValueError: It is damaged.
+    """
+    try:
+        return enroll(node, invitation, private_key(key_file), name)
+    except KeyRefused:
+        key_file.unlink()
+        return enroll(node, invitation, private_key(key_file), name)
+
+
+def enroll(node: NodeAddress, invitation: Invitation, key: PrivateKey, name: str = "") -> tuple[bytes, Enrollment]:
     """Return the certificates of the authority (PEM), and what the token gives for a key; raise `CtlError`.
 
-    The call can be repeated with the same key until the token expires.
+    The call can be repeated with the same key until the token expires. `name` is that of a node that joins.
     """
     authority = _pinned_authority(node, invitation.pin)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=authority.decode())
-    body = msgspec.json.encode(EnrollmentRequest(invitation.secret, signing_request(key)))
+    body = msgspec.json.encode(EnrollmentRequest(invitation.secret, signing_request(key), name))
     status, response = _request(node, context, body)
     if status != HTTPStatus.OK:
         code = Exit.UNAVAILABLE if status == HTTPStatus.SERVICE_UNAVAILABLE else Exit.REFUSED
-        raise CtlError(f"{node.host}: {shown(response.decode(errors='replace'))}", code)
+        error = KeyRefused if status == KEY_REFUSED else CtlError
+        raise error(f"{node.host}: {shown(response.decode(errors='replace'))}", code)
     enrollment = msgspec.json.decode(response, type=Enrollment)
     if any(Path(name).name != name for name in enrollment.files):
         raise CtlError(f"{node.host} sent a file for another directory", Exit.REFUSED)

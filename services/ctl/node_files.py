@@ -11,6 +11,7 @@ import os
 import secrets
 from collections.abc import Mapping, MutableMapping, Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -22,16 +23,23 @@ from services.ctl.configuration import mistakes
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.privileges import accounts_script
-from services.shared.runtime.certificates import NodeKeys, Signer, key_id, names_in, private_key, read_key
+from services.shared.runtime.certificates import (
+    FIRST_MEMBER_ID,
+    NodeKeys,
+    Signer,
+    member_id_of,
+    names_in,
+    private_key,
+    read_key,
+)
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.configuration import DATA_DIR
 from services.shared.runtime.enrollment import Enrollment
 from services.shared.runtime.nodes import DEFAULT_BASE_PORT, NodeAddress
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
-from services.shared.runtime.roles import Grant, Role, Roles, typed
-from services.shared.runtime.values import CONFIG_VARIABLE, config_path_to_write, read_secret
+from services.shared.runtime.roles import Grant, Role
+from services.shared.runtime.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
 
-FIRST_MEMBER_ID: Final = 1
 _OF_ONE_NODE: Final = ("tls", "bind", "data_dir", "store_url", "acknowledged_file", "member_id", "members")
 """Keys, in any table, that a new node does not take from the one that admits it."""
 
@@ -86,6 +94,10 @@ class NodeFiles:
         return self.config_file.with_name("accounts.sql")
 
     @property
+    def joined_file(self) -> Path:
+        return self.data_dir / JOINED_FILE
+
+    @property
     def keys(self) -> NodeKeys:
         return NodeKeys(self.data_dir / "tls")
 
@@ -116,7 +128,7 @@ class NodeFiles:
         It is derived from a key there: a repeated command finds the same id, and an emptied directory gets a new one.
         """
         file = self.keys.signer_key
-        return max(int(key_id(read_key(file).public_key())[:12], 16), FIRST_MEMBER_ID + 1) if file.exists() else 0
+        return member_id_of(read_key(file).public_key()) if file.exists() else 0
 
     def create_directories(self) -> None:
         for directory in (self.config_file.parent, self.data_dir, self.keys.directory):
@@ -128,7 +140,6 @@ class NodeFiles:
     def prepare_first(self, node: NodeIdentity, seeds: Sequence[str], account_host: str) -> None:
         """Write the authority, the passwords, the SQL for the accounts and the pending configuration."""
         defaults = {
-            "roles_file": "roles.json",
             "mysql": {
                 "user": "primacy",
                 "password_file": "password",
@@ -139,11 +150,11 @@ class NodeFiles:
         }
         config = self._completed(defaults, node, FIRST_MEMBER_ID)
         config["discovery"]["seeds"] = list(seeds)
+        self.joined_file.unlink(missing_ok=True)
         if self.own_certificate is None:
             self.keys.signer_key.unlink(missing_ok=True)  # Certificates of an earlier group must not be valid here.
             root = Signer.root_certificate(private_key(self.keys.signer_key), utc_now())
             self._write_certificates(node, root, root)
-        self._create(config["roles_file"], Roles().as_text())
         accounts = []
         for prefix in ("reader_", ""):
             # The suffix satisfies the password policies of both servers, which require each class of characters.
@@ -155,10 +166,13 @@ class NodeFiles:
     def prepare_further(self, node: NodeIdentity, authority: bytes, enrollment: Enrollment) -> None:
         """Write what the group has sent, and the pending configuration."""
         inherited: Config = tomlkit.parse(enrollment.config)
+        node_names = inherited.get("tls", {}).get("node_names")
         for name, table in (("", inherited), *inherited.items()):
             for key in _OF_ONE_NODE if isinstance(table, dict) else ():
                 if (name, key) != ("mysql", "tls"):
                     table.pop(key, None)
+        if node_names:
+            inherited["tls"] = {"node_names": list(node_names)}
         if self.own_certificate is None:
             if not enrollment.certificate:
                 raise CtlError(
@@ -202,6 +216,7 @@ class NodeFiles:
     def _write_certificates(self, node: NodeIdentity, authority: bytes, signer: bytes) -> None:
         replace_file(self.keys.authority, authority)
         replace_file(self.keys.signer_certificate, signer)
+        self.keys.key.unlink(missing_ok=True)  # A node always accepts its own key, so it must not be an old one.
         self.keys.issue(node.name, (node.address.host, *node.hosts), utc_now())
 
     def _write_pending(self, config: Config) -> None:
@@ -213,14 +228,11 @@ class NodeFiles:
         names = names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))
         if missing := {config["node"], NodeAddress.parse(config["address"]).host, "127.0.0.1"} - set(names):
             raise CtlError(f"{certificate} is not valid for {', '.join(sorted(missing))}", Exit.REFUSED)
-        roles_file = self._path(config["roles_file"])
-        role = Roles.parse(roles_file.read_text(encoding="utf-8")).role_of(map(typed, names))
-        if role is Role.REVOKED:
-            raise CtlError(f"{config['node']} is revoked in {roles_file}: take another --name", Exit.REFUSED)
-        if role is not Role.NODE:
+        patterns = config["tls"].get("node_names", ())
+        if Grant(Role.NODE).uri not in names and not any(fnmatchcase(name, one) for name in names for one in patterns):
             raise CtlError(
                 f"{certificate} does not have the role node: add the alternative name URI:{Grant(Role.NODE).uri} to "
-                f'it, or list its name under "node" in the {roles_file.name} of all nodes',
+                "it, or list its name in tls.node_names on all nodes",
                 Exit.REFUSED,
             )
 

@@ -30,6 +30,7 @@ from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
 from services.shared.runtime.telemetry import Telemetry
+from services.shared.runtime.trust_source import TrustFollower
 from services.shared.runtime.values import EXIT_CONFIG
 from services.shared.topology.key import InstanceKey
 
@@ -91,6 +92,7 @@ async def serve(
                 api.errors,
                 api.services,
                 interceptors=[*api.interceptors, *telemetry.interceptors],
+                trust=TrustFollower(settings.consensus_endpoint, settings) if settings.consensus_endpoint else None,
                 audit=to_consensus(settings.consensus_endpoint, settings) if settings.consensus_endpoint else None,
             )
             api.add_servicers(server.grpc)

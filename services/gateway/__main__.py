@@ -29,6 +29,7 @@ from services.shared.runtime.peers import Peers
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import tracing_of
+from services.shared.runtime.trust_source import TrustFollower, TrustSource
 from services.shared.runtime.values import EXIT_CONFIG, config_path
 
 log = logging.getLogger(__name__)
@@ -38,11 +39,11 @@ _NICENESS: Final = 5
 
 
 @asynccontextmanager
-async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
+async def serving(settings: GatewaySettings, trust: TrustSource) -> AsyncIterator[int]:
     """Serve in the running loop, and yield the port.
 
     Raises:
-        UnsafeListener: Off loopback without TLS, or with TLS and without roles.
+        UnsafeListener: Off loopback without TLS.
         OSError: The address is in use, or does not belong to this host.
     """
     problem = settings.listener_problem(settings.listen)
@@ -54,7 +55,7 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
         ports = GatewayPorts(partial(open_wide_channel, settings=settings), dns.look_up)
         service = await stack.enter_async_context(assemble(settings, ports))
         channels, routing = service.channels, service.routing
-        authentication = Authentication(settings, listener.port)
+        authentication = Authentication(settings, listener.port, trust)
         tracing = tracing_of(settings, "gateway")
         if tracing is not None:
             stack.callback(tracing.close)
@@ -70,7 +71,7 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
         )
         stack.push_async_callback(peers.close)
         async with asyncio.TaskGroup() as tasks:
-            followers = list(map(tasks.create_task, (service.run(), peers.follow(console.set_peers))))
+            followers = list(map(tasks.create_task, (service.run(), trust.run(), peers.follow(console.set_peers))))
             if enrollments is not None:
                 followers.append(tasks.create_task(enrollments.keep_certificate()))
             tasks.create_task(listener.serve(app))
@@ -87,10 +88,10 @@ async def serving(settings: GatewaySettings) -> AsyncIterator[int]:
 async def serve(settings: GatewaySettings) -> int:
     stop = stop_signal()
     try:
-        async with serving(settings) as port:
+        async with serving(settings, TrustFollower(settings.consensus_endpoint, settings)) as port:
             log.info("gateway.serving", extra={"port": port})
             await stop.wait()
-    except (UnsafeListener, OSError) as error:
+    except (UnsafeListener, OSError, ValueError) as error:
         sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
         return EXIT_CONFIG
     log.info("gateway.stopped")

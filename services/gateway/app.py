@@ -33,9 +33,8 @@ from services.gateway.routing import ROUTES, Routing
 from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime import enrollment
-from services.shared.runtime.authorization import CallerCredentials
 from services.shared.runtime.call_limits import MOST_RUNNING
-from services.shared.runtime.callers import Caller
+from services.shared.runtime.callers import Caller, CallerCredentials
 from services.shared.runtime.roles import Role
 from services.shared.runtime.system import in_thread
 
@@ -43,7 +42,14 @@ log = logging.getLogger(__name__)
 
 _HEALTH: Final = "/health"
 _OPENAPI: Final = "/openapi.json"
-_CODES: Final = {400: "invalid_argument", 401: "unauthenticated", 403: "permission_denied", 404: "not_found"}
+_CODES: Final = {
+    400: "invalid_argument",
+    401: "unauthenticated",
+    403: "permission_denied",
+    404: "not_found",
+    429: "resource_exhausted",
+    503: "unavailable",
+}
 
 
 class Gateway:
@@ -99,12 +105,9 @@ class Gateway:
             return page
         try:
             shown = await self._authentication.credentials(request, scope["state"][CONNECTION])
-        except Unauthenticated as error:
-            return _refused(request, 401, str(error))
-        try:
             caller = self._authentication.caller(shown)
         except Unauthenticated as error:
-            return _refused(request, 401, str(error))
+            return _refused(request, error.status, str(error))
         if request.path in self._methods:  # The service decides by the role.
             presented.set(shown)
             reads_only = caller.role is Role.VIEWER and not caller.clusters

@@ -21,16 +21,18 @@ import ipaddress
 import logging
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from services.gateway import wrong_tokens
 from services.gateway.http import Request
 from services.gateway.listener import Connection
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.authorization import CallerCredentials, RolesFile, caller_of
-from services.shared.runtime.callers import Caller
+from services.shared.runtime.callers import Caller, CallerCredentials
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.identification import ANONYMOUS, Identity, LoopbackIdentities
-from services.shared.runtime.roles import TOKEN_PREFIX, Role, TokenRefused
+from services.shared.runtime.roles import TOKEN_PREFIX, Role
+from services.shared.runtime.trust import CertificateRefused, TokenRefused, TrustOutdated, token_digest
+from services.shared.runtime.trust_source import TrustSource
 from services.shared.runtime.values import is_loopback
 
 log = logging.getLogger(__name__)
@@ -43,9 +45,10 @@ _RELAYED: Final = Identity("proxy:?")
 
 @dataclass
 class Unauthenticated(Exception):
-    """The request has no credentials, or invalid ones."""
+    """The request has no credentials, or they are not accepted; `status` is that of the response."""
 
     problem: str
+    status: int = 401
 
     def __str__(self) -> str:
         return self.problem
@@ -54,9 +57,10 @@ class Unauthenticated(Exception):
 class Authentication:
     """Identifies the callers of this gateway."""
 
-    def __init__(self, settings: GatewaySettings, port: int) -> None:
+    def __init__(self, settings: GatewaySettings, port: int, trust: TrustSource) -> None:
         self._settings = settings
-        self._roles = RolesFile(settings.roles_file)
+        self._trust = trust
+        self._wrong_tokens = wrong_tokens.WrongTokens()
         self._user_header = settings.proxy_user_header.lower()
         self._loopback: LoopbackIdentities | None = None
         if not settings.tls_enabled and is_loopback(settings.listen):
@@ -74,7 +78,7 @@ class Authentication:
         token = _token_of(request.headers.get("authorization", ""))
         identity = await self._identity(connection)
         if identity is not None and identity.name in self._settings.trusted_proxies:
-            identity = self._proxy_identity(request.headers)
+            identity = self._proxy_identity(identity, request.headers)
         elif identity is not None and identity.own and any(name in request.headers for name in _VIA):
             identity = _RELAYED
         if identity is None and not token:
@@ -86,31 +90,40 @@ class Authentication:
     async def _identity(self, connection: Connection) -> Identity | None:
         """Return the identity that the transport proves; None for TLS without a certificate."""
         if self._settings.tls_enabled:
-            return of_certificate(connection.certificate)
+            return of_certificate(connection)
         if self._loopback is None:
             return ANONYMOUS
         return await self._loopback.of(f"ip:{connection.client}", connection.is_open)
 
-    def _proxy_identity(self, headers: Mapping[str, str]) -> Identity:
+    def _proxy_identity(self, proxy: Identity, headers: Mapping[str, str]) -> Identity:
+        """Return the person behind a proxy, with the certificate of the proxy: that may be revoked at any time."""
         user = headers.get(self._user_header, "")
         if not user:
             raise Unauthenticated(f"the proxy did not identify the user: the header {self._user_header} is missing")
         name = f"user:{user}"
-        return Identity(name, frozenset((name,)))
+        return Identity(name, frozenset((name,)), certificate=proxy.certificate)
 
     def caller(self, shown: CallerCredentials) -> Caller:
         """Return the caller, with its role, of a request that the gateway answers itself.
 
         Raises:
-            Unauthenticated: The token is not valid, or the caller's access was revoked.
+            Unauthenticated: The token or the certificate is not accepted.
         """
+        digest = token_digest(shown.token) if shown.token else ""
+        if digest and not self._wrong_tokens.allows(shown.host, digest):
+            raise Unauthenticated(wrong_tokens.PROBLEM, 429)
         try:
-            caller = caller_of(shown, self._roles.roles(), utc_now())
+            caller = self._trust.trust().caller_of(shown, utc_now())
         except TokenRefused as error:
+            self._wrong_tokens.note_wrong(shown.host, digest)
             raise Unauthenticated(str(error)) from None
-        if caller.role < Role.VIEWER:
-            reason = "was revoked" if caller.role is Role.REVOKED else "is that of an agent, which reads nothing"
-            raise Unauthenticated(f"the access of {caller.name} {reason}")
+        except CertificateRefused as error:
+            raise Unauthenticated(str(error)) from None
+        except TrustOutdated as error:
+            raise Unauthenticated(str(error), 503) from None
+        self._wrong_tokens.note_right(digest)
+        if caller.role is Role.AGENT:
+            raise Unauthenticated(f"the access of {caller.name} is that of an agent, which reads nothing")
         return caller
 
 
@@ -130,14 +143,16 @@ def _token_of(authorization: str) -> str:
     return password if password.startswith(TOKEN_PREFIX) else ""
 
 
-def of_certificate(certificate: Mapping[str, Any] | None) -> Identity | None:
-    """Return the identity in a certificate, which has the form of Python's `getpeercert`; None without one."""
+def of_certificate(connection: Connection) -> Identity | None:
+    """Return the identity in the certificate of a client; None without one."""
+    certificate = connection.certificate
     if not certificate:
         return None
     subject = [value for part in certificate.get("subject", ()) for key, value in part if key == "commonName"]
     others = [value for _, value in certificate.get("subjectAltName", ())]
     names = frozenset(f"cert:{name}" for name in (*subject, *others))
-    return Identity(f"cert:{subject[0]}" if subject else min(names, default="cert:?"), names)
+    name = f"cert:{subject[0]}" if subject else min(names, default="cert:?")
+    return Identity(name, names, certificate=connection.certificate_pem)
 
 
 _OWN_SITE: Final = frozenset({"same-origin", "none"})

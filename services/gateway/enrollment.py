@@ -11,7 +11,7 @@ import tomllib
 import uuid
 from datetime import timedelta
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import grpc
 import msgspec
@@ -19,10 +19,11 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
 
+from services.gateway import wrong_tokens
 from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
-from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id
+from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id, member_id_of, signer_record
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import Enrollment, EnrollmentRequest, secret_digest
+from services.shared.runtime.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
 from services.shared.runtime.roles import Grant
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
@@ -32,10 +33,14 @@ log = logging.getLogger(__name__)
 _USER_LIFETIME: Final = timedelta(days=365)
 _RENEWAL_INTERVAL_S: Final = 600.0
 _REDEEM_TIMEOUT_S: Final = 10.0
+_USED: Final = Response(403, b"the token was already used; `primacy invite` on a node prints a new one")
 _REFUSALS: Final = {
-    "ITEM_UNKNOWN": "the token is unknown or has expired",
-    "CONTRADICTION": "the token was already used",
+    "ITEM_UNKNOWN": Response(403, b"the token is unknown or has expired; `primacy invite` on a node prints a new one"),
+    "CONTRADICTION": _USED,
+    "KEY_REFUSED": Response(KEY_REFUSED, b"this key was revoked, or has another certificate"),
+    "INVALID_FIELD": Response(400, b"the name of the node is not valid"),
 }
+_NO_RESPONSE: Final = Response(503, b"the group did not respond; see `primacy consensus status` on this node")
 _SHARED_MYSQL_FILES: Final = ("password_file", "tls_ca_file", "server_key_file")
 """Endings of the keys in `[mysql]` whose files are the same on all nodes, and contain no private key."""
 
@@ -51,6 +56,7 @@ class Enrollments:
         self._state: state_pb2_grpc.StateServiceAsyncStub = state_pb2_grpc.StateServiceStub(consensus)
         # Callers are not authenticated, so they get one call to consensus at a time.
         self._turn = asyncio.Lock()
+        self._wrong_tokens = wrong_tokens.WrongTokens()
 
     async def answer(self, request: Request, client: str, receive: Receive) -> Response:
         """Return the response for a client at `host:port`; may raise `BodyTooLong`."""
@@ -61,36 +67,58 @@ class Enrollments:
             key = _proven_key(asked.signing_request)
         except (ValueError, msgspec.DecodeError, UnsupportedAlgorithm, x509.InvalidVersion):
             return Response(400, b"this is not a request of `primacy join` or `primacy login`")
-        redemption = state_pb2.RedeemJoinTokenRequest(
-            request_id=str(uuid.uuid4()), digest=secret_digest(asked.secret), key_id=key_id(key)
-        )
-        try:
-            async with self._turn:
-                token = (await self._state.RedeemJoinToken(redemption, timeout=_REDEEM_TIMEOUT_S)).join_token
-        except grpc.aio.AioRpcError as error:
-            refusal = _REFUSALS.get(parse_error(error).reason)
-            log.warning("token.not_redeemed", extra={"address": client, "problem": refusal or error.details()})
-            if refusal is None:
-                return Response(503, b"the group did not respond; see `primacy consensus status` on this node")
-            return Response(403, f"{refusal}; `primacy invite` on a node prints a new one".encode())
-        log.info("token.redeemed", extra={"address": client, "user": token.user, "key_id": token.key_id})
-        try:
-            return Response(200, msgspec.json.encode(self._enrollment(token, key)), JSON)
-        except (OSError, ValueError) as error:
-            return Response(500, f"the node cannot read its files: {error}".encode())
+        async with self._turn:
+            host, digest = client.rpartition(":")[0], secret_digest(asked.secret)
+            if not self._wrong_tokens.allows(host, digest):
+                return Response(429, wrong_tokens.PROBLEM.encode())
+            try:
+                return await self._redeem(asked, key, client)
+            except grpc.aio.AioRpcError as error:
+                remote = parse_error(error)
+                log.warning("token.not_redeemed", extra={"address": client, "problem": remote.message})
+                if remote.reason == "ITEM_UNKNOWN":
+                    self._wrong_tokens.note_wrong(host, digest)
+                return _REFUSALS.get(remote.reason, _NO_RESPONSE)
+            except (OSError, ValueError) as error:
+                return Response(500, f"the node cannot read its files: {error}".encode())
 
-    def _enrollment(self, token: registry_pb2.JoinToken, key: PublicKey) -> Enrollment:
+    async def _redeem(self, asked: EnrollmentRequest, key: PublicKey, client: str) -> Response:
+        """Return what a token gives, after the group has recorded that; raise the errors that `answer` catches."""
+        wanted = state_pb2.GetJoinTokenRequest(digest=secret_digest(asked.secret))
+        token = (await self._state.GetJoinToken(wanted, timeout=_REDEEM_TIMEOUT_S)).join_token
+        if token.key_id not in ("", key_id(key)):
+            return _USED
+        enrollment, issued = self._enrollment(token, key, asked.node)
+        redemption = state_pb2.RedeemJoinTokenRequest(
+            request_id=str(uuid.uuid4()), digest=token.digest, key_id=key_id(key), client_address=client, **issued
+        )
+        await self._state.RedeemJoinToken(redemption, timeout=_REDEEM_TIMEOUT_S)
+        # A new node calls this one next, which must have applied the entry about its signer by then.
+        await self._state.GetJoinToken(wanted, timeout=_REDEEM_TIMEOUT_S)
+        log.info("token.redeemed", extra={"address": client, "user": token.user, "key_id": redemption.key_id})
+        return Response(200, msgspec.json.encode(enrollment), JSON)
+
+    def _enrollment(
+        self, token: registry_pb2.JoinToken, key: PublicKey, node: str
+    ) -> tuple[Enrollment, dict[str, Any]]:
+        """Return what the client gets, and the field of the redemption that records it."""
         signer, now = None if self._keys is None else self._keys.signer(), utc_now()
-        if token.role == str(AGENT):
-            return Enrollment(b"" if signer is None else signer.sign_agent(token.user.split(","), key, now))
         if token.user:
-            grant = Grant.parse(token.role)
-            return Enrollment(b"" if signer is None else signer.sign(token.user, key, now, _USER_LIFETIME, (), grant))
+            if signer is None:
+                return Enrollment(b""), {}
+            if token.role == str(AGENT):
+                chain = signer.sign_agent(token.user.split(","), key, now)
+            else:
+                chain = signer.sign(token.user, key, now, _USER_LIFETIME, (), Grant.of_person(token.role))
+            return Enrollment(chain), {"certificate": signer.record(chain)}
         if self._config_file is None:
             raise ValueError("it has no primacy.toml")
         config = self._config_file.read_text(encoding="utf-8")
         files = {name: (self._config_file.parent / name).read_bytes() for name in _shared_files(config)}
-        return Enrollment(b"" if signer is None else signer.sign_signer(key, now), config, files)
+        if signer is None:
+            return Enrollment(b"", config, files), {}
+        chain = signer.sign_signer(key, now)
+        return Enrollment(chain, config, files), {"signer": signer_record(chain, node, member_id_of(key))}
 
     async def keep_certificate(self) -> None:
         """Renew the certificate of this node until cancelled; return at once if it comes from another PKI."""
@@ -124,4 +152,4 @@ def _shared_files(config: str) -> list[str]:
     """Return the names of the files beside `primacy.toml` that a new node needs."""
     content = tomllib.loads(config)
     paths = [path for key, path in content.get("mysql", {}).items() if key.endswith(_SHARED_MYSQL_FILES)]
-    return [path for path in (content.get("roles_file"), *paths) if path and Path(path).name == path]
+    return [path for path in paths if path and Path(path).name == path]

@@ -49,6 +49,8 @@ class Connection:
         tls: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
         self.certificate: dict[str, Any] | None = None if tls is None else tls.getpeercert()
         """The client's verified certificate; empty or None without one."""
+        der = None if tls is None else tls.getpeercert(binary_form=True)
+        self.certificate_pem = ssl.DER_cert_to_PEM_cert(der).encode() if der else b""
 
     def is_open(self) -> bool:
         """Return whether the client is still connected, so that its port cannot belong to another process."""

@@ -35,8 +35,7 @@ from protobuf.wkt import Any as WireAny
 from protobuf.wkt import Struct
 
 from services.gateway.http import JSON, LONGEST_BODY, Receive, Scope, Send, read_body, while_connected
-from services.shared.runtime.authorization import CallerCredentials
-from services.shared.runtime.callers import PRESENTED_CALLER
+from services.shared.runtime.callers import PRESENTED_CALLER, CallerCredentials
 from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.system import in_thread
 from services.shared.runtime.trace_context import context_of, trace_metadata

@@ -53,4 +53,4 @@ class GatewaySettings(ServiceSettings):
 
     # Constants.
     proxy_user_header: ClassVar[str] = "X-Forwarded-User"
-    """Header with the name of the person, as `user:ann` in the roles file. Only trusted proxies may send it."""
+    """Header with the name of the person, as `user:ann` in `primacy role set`. Only trusted proxies may send it."""

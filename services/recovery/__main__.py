@@ -49,6 +49,7 @@ from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.settings import start_service
 from services.shared.runtime.telemetry import Telemetry
+from services.shared.runtime.trust_source import TrustFollower
 from services.shared.runtime.values import EXIT_CONFIG, config_path, read_secret
 
 log = logging.getLogger(__name__)
@@ -171,6 +172,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             api.errors,
             [*api.services, EXPORT_SERVICE_NAME],
             interceptors=[*telemetry.interceptors, *api.interceptors],
+            trust=TrustFollower(settings.consensus_endpoint, settings),
             audit=to_consensus(settings.consensus_endpoint, settings),
             discovery_endpoint=settings.discovery_endpoint,
             relay_to={

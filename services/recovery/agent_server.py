@@ -6,13 +6,14 @@ import asyncio
 import itertools
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from cryptography import x509
+from primacy.consensus.v1.registry_pb2 import IssuedCertificate
 from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
@@ -21,6 +22,7 @@ from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of, 
 from services.recovery.core.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
 from services.recovery.node.node import RecoveryNode
+from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now
@@ -53,13 +55,14 @@ class _Stream:
 
     Attributes:
         hosts: The names and addresses at which its servers may be; the same for all streams of the agent.
-        certificate: Its certificate, until that was renewed.
+        certificate: Its certificate, until its renewal starts.
         clock_ns: Its clock in the last report, which this node received at `received_ns` of its own.
         outbox: The actions to send; None stands for a message without one.
     """
 
     hosts: tuple[str, ...]
     certificate: x509.Certificate | None
+    renewal: asyncio.Task[bytes] | None = None
     is_open: bool = True
     clock_ns: int = 0
     received_ns: int = 0
@@ -90,16 +93,41 @@ class _Host:
     since_s: float
 
 
+@dataclass(frozen=True, slots=True)
+class AgentRenewals:
+    """Renews the certificates of agents; `record` raises `JournalRefused` or `JournalUnavailable`."""
+
+    keys: NodeKeys
+    record: Callable[[IssuedCertificate], Awaitable[None]]
+
+    @classmethod
+    def of(cls, certificate_file: Path | None, record: Callable[[IssuedCertificate], Awaitable[None]]) -> Self | None:
+        """Return them for the node with this certificate; None = it signs nothing."""
+        keys = None if certificate_file is None else NodeKeys.of(certificate_file)
+        return None if keys is None else cls(keys, record)
+
+    async def renew(self, present: x509.Certificate) -> bytes:
+        """Return a new certificate, empty = none. The group records it first, so that it outlasts this node."""
+        try:
+            signer = self.keys.signer()
+            renewed = signer.renew_agent(present, utc_now())
+            await self.record(signer.record(renewed))
+        except (OSError, ValueError, JournalRefused, JournalUnavailable) as error:
+            log.error("certificate.not_renewed", extra={"file": str(self.keys.signer_key), "problem": str(error)})
+            return b""
+        return renewed
+
+
 class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     """The `Agents` of this node."""
 
     def __init__(
-        self, node: Callable[[], RecoveryNode], nodes: Callable[[], Sequence[str]], certificate_file: Path | None
+        self, node: Callable[[], RecoveryNode], nodes: Callable[[], Sequence[str]], renewals: AgentRenewals | None
     ) -> None:
-        """Create it; `nodes` returns the recovery services of the group, and the file is this node's certificate."""
+        """Create it; `nodes` returns the recovery services of the group."""
         self._node = node
         self._nodes = nodes
-        self._keys = certificate_file and NodeKeys.of(certificate_file)
+        self._renewals = renewals
         self._hosts: dict[InstanceKey, _Host] = {}
         self._keys_of: defaultdict[tuple[str, ...], dict[int, InstanceKey]] = defaultdict(dict)
         """The servers of each agent, by port. A server that is known by its address stays so after its death."""
@@ -126,6 +154,8 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             stream.is_open = False
             self._streams.remove(stream)
             reader.cancel()
+            if stream.renewal is not None:
+                stream.renewal.cancel()
 
     def end_streams(self) -> None:
         for stream in self._streams:
@@ -210,16 +240,13 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         )
 
     def _renewal(self, stream: _Stream) -> bytes:
-        """Return a new certificate for an agent if one is due; at most one attempt per stream."""
-        certificate, now = stream.certificate, utc_now()
-        if not self._keys or certificate is None or not is_due_agent_certificate(certificate, now):
+        """Return a new certificate for an agent once it is ready; start at most one attempt per stream."""
+        if self._renewals and stream.certificate and is_due_agent_certificate(stream.certificate, utc_now()):
+            stream.renewal, stream.certificate = asyncio.create_task(self._renewals.renew(stream.certificate)), None
+        if stream.renewal is None or not stream.renewal.done():
             return b""
-        stream.certificate = None
-        try:
-            return self._keys.signer().renew_agent(certificate, now)
-        except (OSError, ValueError) as error:
-            log.error("certificate.not_renewed", extra={"file": str(self._keys.signer_key), "problem": str(error)})
-            return b""
+        renewal, stream.renewal = stream.renewal, None
+        return renewal.result()
 
     # What recoveries and the verdict use.
 

@@ -21,7 +21,7 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
-from services.recovery.agent_server import AgentServicer
+from services.recovery.agent_server import AgentRenewals, AgentServicer
 from services.recovery.app import RecoveryApp
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.downtimes import LostDowntimes
@@ -185,7 +185,8 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         holder = LeaseHolder(
             consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=lambda: feeds.able()
         )
-        agents: AgentServicer = AgentServicer(lambda: node, lambda: group.recovery_endpoints, settings.tls_cert_file)
+        renewals = AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate)
+        agents: AgentServicer = AgentServicer(lambda: node, lambda: group.recovery_endpoints, renewals)
         node = RecoveryNode(
             settings.node,
             node_state,

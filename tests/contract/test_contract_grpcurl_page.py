@@ -31,7 +31,6 @@ _TLS_FILES: Final = {
     "TLS_CERT_FILE": "node1.pem",
     "TLS_KEY_FILE": "node1.key",
     "TLS_CA_FILE": "ca.pem",
-    "ROLES_FILE": "roles.json",
 }
 
 
@@ -73,7 +72,9 @@ class Terminal:
 
 
 async def test_every_example_works_as_shown(tmp_path: Path) -> None:
-    (certificates, *_), (function, *_), *examples = _EXAMPLE.findall((ROOT / "docs/how-to/grpcurl.md").read_text())
+    (certificates, *_), (token, *_), (function, *_), *examples = _EXAMPLE.findall(
+        (ROOT / "docs/how-to/grpcurl.md").read_text()
+    )
     terminal = Terminal(tmp_path, await asyncio.to_thread(find_grpcurl))
     await terminal.check(certificates)
     settings = {f"{ALL_SERVICES}{name}": str(tmp_path / "certs" / file) for name, file in _TLS_FILES.items()}
@@ -81,6 +82,10 @@ async def test_every_example_works_as_shown(tmp_path: Path) -> None:
         fleet = await lab.deploy("db1 -> db2 db3")
         async with Suite(fleet, tmp_path / "suite", nodes=1, seeds=(), settings=settings) as suite:
             address = suite.node(1).node.endpoint(Service.RECOVERY)
+            # As root on the node.
+            on_node = {**settings, "PRIMACY_NODES": str(suite.node(1).node)}
+            variables = " ".join(f"{name}={shlex.quote(value)}" for name, value in on_node.items())
+            await eventually(partial(terminal.check, f"{variables} {token}"), within=90, message=suite.logs)
             terminal.profile += function.replace("node1.example.org:14053", address)
             terminal.real_values = {f"{server.name}:3306": server.endpoint for server in fleet}
             terminal.real_values["node1.example.org:14053"] = address

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from services.ctl.certificates import Certificate
 from services.shared.runtime.certificates import NodeKeys
 from services.shared.runtime.nodes import LAST_OFFSET, NodeAddress, Service
 from tests.support.command_line import Done, primacy
@@ -81,6 +82,13 @@ class Host:
     async def invite(self, *options: str) -> str:
         """Return a new token."""
         return str((await self.json("invite", "--timeout", "30s", *options))["token"])
+
+    async def login(self, directory: Path, user: str, role: str = "viewer") -> Certificate:
+        """Invite a user, and return the files that `primacy login` has written."""
+        token = await self.invite("--user", user, "--role", role)
+        done = await primacy("login", str(self.address), "--token", token, "--directory", str(directory))
+        assert done.code == 0, done
+        return Certificate(directory / "user.pem", directory / "user.key", directory / "ca.pem")
 
     def start(self, *services: Service) -> None:
         """Start those of the services, by default all, that do not run."""

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, primary_pb2
+from primacy.consensus.v1.state_pb2 import TrustState
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2
 from primacy.topology.v1 import topology_pb2 as pb
@@ -23,6 +24,7 @@ from services.gateway.rpc import Method, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import server_credentials
 from services.shared.topology.convert import key_from_proto
+from tests.support.certificates import trust_of
 
 _PROGRESS_S: Final = 1.0
 
@@ -201,7 +203,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         )
 
     @asynccontextmanager
-    async def behind_gateway(self, **settings: Any) -> AsyncIterator[int]:
+    async def behind_gateway(self, trust: TrustState | None = None, **settings: Any) -> AsyncIterator[int]:
         """Serve, with a gateway before it that has further settings; yield the gateway's port."""
         options = (("grpc.max_send_message_length", -1),)
         server = grpc.aio.server(options=options)
@@ -215,7 +217,7 @@ class ScriptedNode(grpc.GenericRpcHandler):
         services = ("discovery", "analysis", "recovery", "consensus")
         behind = given.model_copy(update={f"{name}_endpoint": f"127.0.0.1:{port}" for name in services})
         try:
-            async with serving(behind) as gateway:
+            async with serving(behind, trust_of(behind, trust)) as gateway:
                 yield gateway
         finally:
             await server.stop(0)

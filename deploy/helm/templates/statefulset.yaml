@@ -69,7 +69,6 @@ spec:
             - {name: PRIMACY_ALL_TLS_CERT_FILE, value: /etc/primacy/$(POD).pem}
             - {name: PRIMACY_ALL_TLS_KEY_FILE, value: /etc/primacy/$(POD).key}
             - {name: PRIMACY_ALL_TLS_CA_FILE, value: /etc/primacy/ca.pem}
-            - {name: PRIMACY_ALL_ROLES_FILE, value: /etc/primacy/roles.json}
           {{- if eq $service "gateway" }}
           # There is no liveness probe: a restart does not bring back a quorum.
           readinessProbe:

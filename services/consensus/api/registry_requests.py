@@ -29,20 +29,19 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import state_pb2
 
 from services.consensus.api.convert import MAX_TEXT, nanoseconds_to_proto, text_from_request, uuid_from_request
-from services.consensus.core.errors import ItemUnknown
 from services.consensus.core.state.commands import ItemMask, Origin, PutItem, RemoveItem
 from services.consensus.core.state.registry import (
     FLEET,
     MAX_DOWNTIME_MS,
     MESSAGES,
     Item,
-    Registry,
     cluster_key,
     instance_key,
 )
 from services.shared.registry.policy import invalid_fields
 from services.shared.registry.settings import objection_to
 from services.shared.runtime.errors import InvalidField, parse_all
+from services.shared.runtime.roles import ROLE_URI, Grant, typed
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.requests import SERVER_FIELDS, fields_from_request, key_from_request, words_from_request
 
@@ -111,6 +110,32 @@ def _check_setting(setting: pb.Setting) -> None:
         raise InvalidField("name" if objection.about_name else "value", objection.reason)
 
 
+def _check_role_binding(binding: pb.RoleBinding) -> None:
+    if binding.principal.startswith((typed("token:"), typed(ROLE_URI))):
+        raise InvalidField("principal", "names a token or a role; a token has the role with which it was created")
+    if not binding.roles:
+        raise InvalidField("roles", "is empty; delete the binding instead")
+    for role in binding.roles:
+        _check_role(role, "roles")
+
+
+def _check_token(token: pb.BearerToken) -> None:
+    _check_role(token.role, "role")
+    _check_digest(token.digest, "digest")
+
+
+def _check_role(role: str, path: str) -> None:
+    try:
+        Grant.of_person(role)
+    except ValueError as error:
+        raise InvalidField(path, str(error)) from None
+
+
+def _check_digest(digest: str, path: str) -> None:
+    if re.fullmatch("[0-9a-f]{64}", digest) is None:
+        raise InvalidField(path, "is not a SHA-256 in 64 small hexadecimal digits")
+
+
 KINDS: Final[Mapping[str, Kind]] = {
     kind.name: kind
     for kind in (
@@ -122,6 +147,11 @@ KINDS: Final[Mapping[str, Kind]] = {
         Kind("server_key", ("instance",), required=("fingerprint",)),
         Kind("durability_state", ("cluster_id",)),
         Kind("join_token", ("digest",), duration_ms=DAY_MS // 24, longest_ms=DAY_MS),
+        Kind("role_binding", ("principal",), required=("roles",), check=_check_role_binding),
+        Kind("bearer_token", ("holder",), required=("digest", "role"), duration_ms=365 * DAY_MS, check=_check_token),
+        Kind("revocation", ("key_id",), check=lambda revocation: _check_digest(revocation.key_id, "key_id")),
+        Kind("certificate", ("key_id",)),
+        Kind("signer", ("key_id",)),
         Kind("pool", ("name",)),
         Kind("cluster_name", ("cluster_id",), required=("alias",), check=_check_cluster_name),
         Kind("policy", ("scope",), reason_required=True, check=_check_policy),
@@ -238,11 +268,8 @@ def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
     return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), maintenance_id, parts["expected_index"])
 
 
-def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, registry: Registry) -> PutItem:
-    """Return the command that binds a join token to a key, or raise `InvalidField` or `ItemUnknown`."""
-    stored = registry.get("join_token", request.digest)
-    if stored is None:
-        raise ItemUnknown("join_token", "this secret")
+def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, stored: Item) -> PutItem:
+    """Return the command that binds a join token to a key, or raise `InvalidField`."""
     token = pb.JoinToken.FromString(stored.data)
     token.key_id = text_from_request(request.key_id, "key_id")
     origin, data = (
@@ -250,6 +277,21 @@ def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, registry: Reg
         token.SerializeToString(deterministic=True),
     )
     return PutItem(origin, stored.kind, stored.key, data, stored.begin_ms, stored.end_ms)
+
+
+def record_from_request(issued: pb.IssuedCertificate | pb.NodeSigner, origin: Origin) -> PutItem:
+    """Return the command that records what a node has signed, or raise `InvalidField`."""
+    _check_digest(issued.key_id, "key_id")
+    if isinstance(issued, pb.NodeSigner):
+        node = _text(issued.node, "node", required=False, longest=MAX_TEXT)
+        signer = pb.NodeSigner(
+            key_id=issued.key_id, node=node, member_id=issued.member_id, certificate=issued.certificate
+        )
+        return PutItem(origin, "signer", issued.key_id, signer.SerializeToString(deterministic=True))
+    names = _patterns(issued.names, "names")
+    certificate = pb.IssuedCertificate(key_id=issued.key_id, names=names, issuer_key_id=issued.issuer_key_id)
+    data, end_ms = certificate.SerializeToString(deterministic=True), _time_ms(issued.expire_time, "expire_time")
+    return PutItem(origin, "certificate", issued.key_id, data, end_ms=end_ms)
 
 
 def filter_from_request(request: Any) -> Callable[[Item], bool]:
@@ -332,6 +374,8 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
             return value or field.name == "fleet"
         case str() if field.name == "cluster_id":
             return uuid_from_request(value, path)
+        case str() if field.name == "principal":
+            return typed(_text(value, path, longest=MAX_TEXT))
         case str() if field.name == "name":
             return _name(value, path)
         case str():

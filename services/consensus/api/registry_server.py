@@ -34,7 +34,7 @@ from services.consensus.api.registry_requests import (
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.commands import RegistryCommand
-from services.consensus.core.state.registry import Item, ItemKey, Registry
+from services.consensus.core.state.registry import TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.callers import current_caller
@@ -105,6 +105,8 @@ class RegistryCursor:
         self._registry, self._revision = registry, registry.revision
         changed, removed = [], []
         for key in touched:
+            if key[0] in TRUST_KINDS:
+                continue
             before, now = self._items.get(key), registry.get(*key)
             if now is None and before is not None:
                 removed.append(self._items.pop(key))

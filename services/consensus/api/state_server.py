@@ -1,7 +1,8 @@
-"""gRPC servicer of the writes that only nodes make to the directory, the registry and the audit log."""
+"""gRPC servicer of the calls that only nodes make: about the directory, the registry, trust and the audit log."""
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 from primacy.consensus.v1 import state_pb2 as pb
@@ -9,20 +10,27 @@ from primacy.consensus.v1 import state_pb2_grpc
 
 from services.consensus.api import convert
 from services.consensus.api.journal_server import AuditServicer
-from services.consensus.api.registry_requests import KINDS, redeem_from_request
+from services.consensus.api.registry_requests import KINDS, record_from_request, redeem_from_request
 from services.consensus.api.registry_server import RegistryServicer, read_registry
 from services.consensus.app import ConsensusApp
+from services.consensus.core.errors import ItemUnknown, KeyRefused
+from services.consensus.core.state.commands import Origin
 from services.consensus.core.state.directory import PublishedPrimary
-from services.consensus.core.state.registry import Item
+from services.consensus.core.state.registry import Item, Registry
+from services.consensus.core.state.trust import key_objection
+from services.consensus.member_trust import MemberTrust
+from services.shared.runtime.callers import current_caller
+from services.shared.runtime.system import new_uuid
 
 
 class StateServicer(state_pb2_grpc.StateServiceServicer):
     """`primacy.consensus.v1.StateService`."""
 
-    def __init__(self, app: ConsensusApp, registry: RegistryServicer, audit: AuditServicer) -> None:
+    def __init__(self, app: ConsensusApp, registry: RegistryServicer, audit: AuditServicer, trust: MemberTrust) -> None:
         self._app = app
         self._registry = registry
         self._audit = audit
+        self._trust = trust
 
     async def PublishPrimary(self, request: pb.PublishPrimaryRequest, context: Any) -> pb.PublishPrimaryResponse:
         primary = await self._app.ask(PublishedPrimary, convert.publish_from_proto(request))
@@ -39,15 +47,62 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         return pb.SetDurabilityStateResponse(durability_state=item.value)
 
     async def CreateJoinToken(self, request: pb.CreateJoinTokenRequest, context: Any) -> pb.CreateJoinTokenResponse:
+        await self._record_own_signer()
         item = await self._registry.put(KINDS["join_token"], request)
         return pb.CreateJoinTokenResponse(join_token=item.value)
 
+    async def _record_own_signer(self) -> None:
+        """Record the signer of a node that has founded or restored the group: it leads at its first invitation."""
+        self._app.require_leader()
+        signer = self._trust.own_signer(self._app.identity.member_id)
+        if signer is not None and (await self._newest()).get("signer", signer.key_id) is None:
+            await self._app.ask(Item, record_from_request(signer, Origin(str(new_uuid()), signer.node)))
+
+    async def GetJoinToken(self, request: pb.GetJoinTokenRequest, context: Any) -> pb.GetJoinTokenResponse:
+        token = _join_token(await self._newest(), request.digest)
+        self._trust.refresh()  # The client that has redeemed the token calls this member next.
+        return pb.GetJoinTokenResponse(join_token=token.value)
+
     async def RedeemJoinToken(self, request: pb.RedeemJoinTokenRequest, context: Any) -> pb.RedeemJoinTokenResponse:
-        # Any client can have a gateway make this call, so an unknown token must not cost an entry of the log.
-        registry = await read_registry(self._app, linearizable=True, min_index=0)
-        item = await self._app.ask(Item, redeem_from_request(request, registry))
-        return pb.RedeemJoinTokenResponse(join_token=item.value)
+        self._app.require_leader()
+        registry, kind = await self._newest(), request.WhichOneof("issued")
+        stored = _join_token(registry, request.digest)
+        _check_key(registry, request.key_id, request.certificate.names)
+        record = kind and record_from_request(getattr(request, kind), Origin(str(new_uuid()), stored.owner))
+        token = await self._app.ask(Item, redeem_from_request(request, stored))
+        if record:
+            await self._app.ask(Item, record)
+        self._trust.refresh()
+        return pb.RedeemJoinTokenResponse(join_token=token.value)
+
+    async def RecordCertificate(
+        self, request: pb.RecordCertificateRequest, context: Any
+    ) -> pb.RecordCertificateResponse:
+        self._app.require_leader()
+        _check_key(await self._newest(), request.certificate.key_id, request.certificate.names)
+        origin = Origin(convert.uuid_from_request(request.request_id, "request_id"), current_caller().name)
+        await self._app.ask(Item, record_from_request(request.certificate, origin))
+        return pb.RecordCertificateResponse()
+
+    async def WatchTrust(self, request: pb.WatchTrustRequest, context: Any) -> AsyncIterator[pb.WatchTrustResponse]:
+        async for message in self._trust.watch():
+            yield message
+
+    async def _newest(self) -> Registry:
+        return await read_registry(self._app, linearizable=True, min_index=0)
 
     async def AddAuditRecords(self, request: pb.AddAuditRecordsRequest, context: Any) -> pb.AddAuditRecordsResponse:
         await self._audit.add(request.records)
         return pb.AddAuditRecordsResponse()
+
+
+def _join_token(registry: Registry, digest: str) -> Item:
+    token = registry.get("join_token", digest)
+    if token is None:
+        raise ItemUnknown("join_token", "this secret")
+    return token
+
+
+def _check_key(registry: Registry, key_id: str, names: Sequence[str]) -> None:
+    if problem := key_objection(registry, key_id, names):
+        raise KeyRefused(key_id, problem)

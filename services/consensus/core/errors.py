@@ -346,6 +346,17 @@ class Contradiction(InvalidField):
 
 
 @dataclass
+class KeyRefused(DomainError):
+    """A key cannot get a certificate, or cannot be revoked."""
+
+    key_id: str
+    problem: str
+
+    def __str__(self) -> str:
+        return f"the key {self.key_id[:12]} is refused: {self.problem}"
+
+
+@dataclass
 class ItemUnknown(DomainError):
     """The registry has no item of this kind and key."""
 

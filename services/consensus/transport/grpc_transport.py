@@ -34,6 +34,7 @@ from services.shared.runtime.errors import DependencyUnavailable, NoLeader
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.identification import certified_names
 from services.shared.runtime.status import ErrorTable
+from services.shared.runtime.trust_source import TrustSource
 
 T = TypeVar("T")
 
@@ -117,7 +118,8 @@ class RaftServicer(pb_grpc.RaftServiceServicer):
         first = await first_of(request_iterator)
         if first is None:
             return
-        caller = self._handshake.check(first.hello, certified_names(context))
+        names = certified_names(context)
+        caller = self._handshake.check(first.hello, names)
         yield pb.AppendResponse(hello=self._handshake.make(caller.member_id, first.hello.stream_kind))
         self._heard(caller)
         async for frame in request_iterator:
@@ -125,7 +127,7 @@ class RaftServicer(pb_grpc.RaftServiceServicer):
                 message = message_of(frame, caller.member_id)
             except MalformedFrame as error:
                 raise PeerRefused(str(error)) from error
-            self._handshake.recheck(caller)
+            self._handshake.recheck(caller, names)
             self._receive(message)
 
     async def InstallSnapshot(
@@ -145,8 +147,10 @@ class RaftServicer(pb_grpc.RaftServiceServicer):
         first = await first_of(request_iterator)
         if first is None:
             return
-        self._handshake.check(first.hello, certified_names(context))
+        names = certified_names(context)
+        caller = self._handshake.check(first.hello, names)
         async for call in request_iterator:
+            self._handshake.recheck(caller, names)
             yield await self._forwarded.answer(call)
 
 
@@ -185,6 +189,7 @@ class PeerTransport:
         table: ErrorTable,
         domain: str,
         adopt: Callable[[str], None],
+        trust: TrustSource,
     ) -> None:
         """Build the parts; call it in the event loop that will run them.
 
@@ -197,7 +202,7 @@ class PeerTransport:
         self._settings = settings
         self._loop = loop
         self._view = KnownGroup()
-        self.handshake = Handshake(myself, group_id, self._group_view, adopt, settings.peer_names)
+        self.handshake = Handshake(myself, group_id, self._group_view, adopt)
         self.peers = Peers(
             myself.member_id,
             self.handshake,
@@ -208,7 +213,7 @@ class PeerTransport:
         self._snapshots = SnapshotTransfers(self._route, self._term, settings.snapshot_bandwidth)
         self._arriving = SnapshotReceiver(loop.install_snapshot, self._term)
         self.forwarder = Forwarder(lambda: loop.view.leadership.leader, self._open_route)
-        self._server = GrpcServer(settings, domain, table, SERVICES, options=SERVER_OPTIONS)
+        self._server = GrpcServer(settings, domain, table, SERVICES, options=SERVER_OPTIONS, trust=trust)
         servicer = RaftServicer(
             self.handshake,
             votes,
@@ -283,6 +288,7 @@ class PeerTransport:
             or known.committed is not mark.configuration
             or known.term != self._term()
             or known.group_version != loop.machine.group.version
+            or known.leader != loop.view.leadership.leader
         ):
             self._view = KnownGroup(
                 self._term(),
@@ -291,5 +297,6 @@ class PeerTransport:
                 mark.configuration,
                 mark.configuration_index,
                 loop.machine.group.version,
+                loop.view.leadership.leader,
             )
         return self._view

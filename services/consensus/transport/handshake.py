@@ -1,27 +1,24 @@
 """The handshake at the start of a stream: identifies the peer, and decides whether to accept it (W1).
 
 Both sides send a hello. A caller outside this member's configuration is accepted only if it has a newer configuration:
-it may be the leader of a group behind which this member lags (E7). With TLS, it also needs the certificate of a known
-member, one that was issued for a node, or a name from the settings, because any program could claim to have a newer
-configuration. A caller that a committed configuration has removed gets `Removed` as an answer (M7).
+it may be the leader of a group behind which this member lags (E7). Any node could claim that, so with TLS a certificate
+without the name of a member is accepted only while no known member leads. A caller that a committed configuration has
+removed gets `Removed` as an answer (M7).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from typing import Final
 
 from primacy.consensus.v1 import raft_pb2 as pb
 
-from services.consensus.core.raft.model import NO_MEMBERS, Configuration, RaftMember
+from services.consensus.core.raft.model import NO_MEMBER, NO_MEMBERS, Configuration, RaftMember
 from services.consensus.core.state.group import FIRST_GROUP_VERSION
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.roles import Grant, Role
 
 PROTOCOL: Final = 1
-_NODE_URI: Final = Grant(Role.NODE).uri
 
 
 @dataclass
@@ -64,6 +61,12 @@ class KnownGroup:
     committed: Configuration = NO_MEMBERS
     committed_index: int = 0
     group_version: int = FIRST_GROUP_VERSION
+    leader: int = NO_MEMBER
+
+    @property
+    def is_led(self) -> bool:
+        """Whether a member of either configuration leads."""
+        return self.find(self.leader) is not None
 
     @property
     def names(self) -> frozenset[str]:
@@ -96,7 +99,6 @@ class Handshake:
         group_id: str,
         view: Callable[[], KnownGroup],
         adopt: Callable[[str], None],
-        peer_names: Sequence[str] = (),
     ) -> None:
         """Create the handshake of a member.
 
@@ -104,14 +106,12 @@ class Handshake:
             myself: What its hellos report about this member; the other fields differ between hellos.
             group_id: Its group; empty = it waits to be added to one.
             adopt: Called once with the id of the group that this member joins.
-            peer_names: Patterns of certificate names of members that this one may not know yet.
         """
         self.group_id = group_id
         self.introductions: dict[int, pb.Hello] = {}
         self._myself = myself
         self._view = view
         self._adopt = adopt
-        self._peer_names = tuple(peer_names)
 
     def make(
         self, to_member_id: int, stream_kind: pb.Hello.StreamKind.ValueType = pb.Hello.STREAM_KIND_UNSPECIFIED
@@ -147,9 +147,11 @@ class Handshake:
             raise PeerRefused(f"expected member {member_id}, but member {hello.member_id} answered")
         return self.check(hello, None)
 
-    def recheck(self, hello: pb.Hello) -> None:
-        """Raise `PeerRefused` if an accepted member no longer belongs to the group."""
-        self._check_membership(hello)
+    def recheck(self, hello: pb.Hello, certified_names: frozenset[str] | None = None) -> None:
+        """Raise `PeerRefused` if an accepted caller no longer belongs to the group, or has turned out not to."""
+        member = self._check_membership(hello)
+        if certified_names is not None:
+            self._check_certificate(hello, member, certified_names)
 
     def _check_address(self, hello: pb.Hello) -> None:
         myself = self._myself.member_id
@@ -183,13 +185,9 @@ class Handshake:
             if member.name not in names:
                 raise PeerRefused(f"the certificate does not belong to member {member.name}")
             return
-        known = self._view().names
-        listed = any(fnmatchcase(name, pattern) for name in names for pattern in (*self._peer_names, _NODE_URI))
-        if not listed and (known or self._peer_names) and not known & names:
-            raise PeerRefused(
-                f"the certificate of member {hello.member_id} does not belong to a known member; if it was added "
-                "while this one was down, add the certificate's name to PRIMACY_CONSENSUS_PEER_NAMES"
-            )
+        view = self._view()
+        if view.is_led and not view.names & names:
+            raise PeerRefused(f"the certificate of member {hello.member_id} does not belong to a known member")
 
     def _check_incarnation(self, hello: pb.Hello, member: RaftMember | None) -> None:
         known = self.introductions.get(hello.member_id)

@@ -1,32 +1,28 @@
-"""`primacy audit` and `token`: the audit log, and bearer tokens of people and programs."""
+"""`primacy audit`, `token`, `role` and `invitation`: who changed what, and who may."""
 
 from __future__ import annotations
 
 import secrets
-from datetime import UTC, datetime, timedelta
-from typing import Annotated, Final
+import uuid
+from datetime import timedelta
+from typing import Annotated, Any, Final
 
 import typer
+from primacy.consensus.v1 import access_pb2
 from primacy.consensus.v1 import audit_pb2 as pb
+from primacy.consensus.v1.registry_pb2 import READ_CONSISTENCY_LINEARIZABLE, READ_CONSISTENCY_UNSPECIFIED
 
-from services.ctl.arguments import parse_seconds
-from services.ctl.certificates import (
-    RoleOption,
-    RolesDirectoryOption,
-    change_roles,
-    check_name,
-    parse_grant,
-    read_roles,
-)
-from services.ctl.client import AUDIT, Suite
+from services.ctl.arguments import parse_seconds, parse_span
+from services.ctl.certificates import RoleOption, check_name, parse_grant
+from services.ctl.client import ACCESS, AUDIT, Suite
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import OutputFormat
-from services.ctl.session import CommandSession, OutputOption, command, show
-from services.ctl.text import good, line, strong
+from services.ctl.session import CommandSession, command, requester
+from services.ctl.text import good, line, time_text
+from services.ctl.views.access import SHOWN_DIGITS, cancellation_lines, invitation_lines, role_lines, token_lines
 from services.ctl.views.audit import audit_lines
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.roles import TOKEN_PREFIX, Grant, Role, Roles, Token
-from services.shared.runtime.values import parse_duration
+from services.shared.runtime.roles import TOKEN_PREFIX
+from services.shared.runtime.trust import token_digest
 
 
 @command()
@@ -69,68 +65,135 @@ async def newest_records(suite: Suite, request: pb.ListAuditRecordsRequest, limi
     return records[::-1]
 
 
-app = typer.Typer(help="Create and revoke bearer tokens.", no_args_is_help=True)
+token = typer.Typer(help="Create, list and revoke bearer tokens.", no_args_is_help=True)
+role = typer.Typer(help="Give roles to certificates, Unix users and people behind a proxy.", no_args_is_help=True)
+invitation = typer.Typer(help="List and cancel the tokens of `primacy invite`.", no_args_is_help=True)
 
 _BYTES: Final = 32
 
 NameArgument = Annotated[str, typer.Argument(help="Name of a person or a program.")]
+PrincipalArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME", help="cert:NAME or just NAME, unix:USER, group:GROUP or user:NAME; * matches any text."
+    ),
+]
+ReasonOption = Annotated[str, typer.Option(help="The reason, for the record.")]
 
 
-@app.command()
-def create(
+def origin(reason: str) -> dict[str, Any]:
+    """Return the fields with which each request for a change begins."""
+    return {"request_id": str(uuid.uuid4()), "owner": requester(), "reason": reason}
+
+
+@command(token, "create")
+async def create_token(
+    session: CommandSession,
     name: NameArgument,
-    directory: RolesDirectoryOption,
     role: RoleOption = "viewer",
     expires: Annotated[str, typer.Option(metavar="DURATION", help="How long it is valid.")] = "365d",
-    output: OutputOption = OutputFormat.TEXT,
+    reason: ReasonOption = "",
 ) -> None:
-    """Create a token, and show it once: the roles file stores only its hash. Replaces a token of the same name."""
+    """Create a token, and show it once: the group stores only its hash. Replaces a token of the same name."""
     check_name(name)
-    grant, secret = parse_grant(role), TOKEN_PREFIX + secrets.token_urlsafe(_BYTES)
-    try:
-        until = datetime.now(UTC).replace(microsecond=0) + parse_duration(expires)
-    except (ValueError, OverflowError) as error:
-        raise CtlError(f"--expires: {error}", Exit.USAGE) from None
-
-    def add(roles: Roles) -> Roles:
-        return Roles(roles.granting(f"token:{name}", grant).grants, {**roles.tokens, name: Token.of(secret, until)})
-
-    file = change_roles(directory, add)
+    secret = TOKEN_PREFIX + secrets.token_urlsafe(_BYTES)
+    request = access_pb2.SetBearerTokenRequest(
+        holder=name,
+        digest=token_digest(secret),
+        role=str(parse_grant(role)),
+        expire_after=parse_span(expires),
+        **origin(reason),
+    )
+    stored = (await session.suite.leader(ACCESS.call(lambda stub: stub.SetBearerToken, request))).bearer_token
     lines = [
-        line(good("Created"), f" a token with the role {grant}, until {until:%Y-%m-%d}; settings for `primacy`:"),
+        line(
+            good("Created"),
+            f" a token with the role {stored.role}, until {time_text(stored.expire_time)}; settings for `primacy`:",
+        ),
         line(f"  PRIMACY_CTL_TOKEN={secret}"),
-        line(f"It is valid on the nodes that have this version of {file}."),
     ]
-    value = {"name": name, "token": secret, "role": str(grant), "expires": until.isoformat(), "roles_file": str(file)}
-    show(output, lines, value)
+    value = {"name": name, "token": secret, "role": stored.role, "expires": stored.expire_time.ToJsonString()}
+    session.show(lambda: lines, value)
 
 
-@app.command("list")
-def list_tokens(directory: RolesDirectoryOption, output: OutputOption = OutputFormat.TEXT) -> None:
+@command(token, "list")
+async def list_tokens(session: CommandSession) -> None:
     """List the names of tokens with their roles; the tokens themselves are not stored."""
-    roles = read_roles(directory)
-    for name, token in sorted(roles.tokens.items()):
-        role = _role_of(roles, f"token:{name}")
-        until = "" if token.expires is None else token.expires.isoformat()
-        ended = token.expires is not None and token.expires <= datetime.now(UTC)
-        text = line(strong(name), f"  {role}  ", f"{'expired' if ended else 'until'} {until}" if until else "no expiry")
-        show(output, [text], {"name": name, "role": role, "expires": until, "expired": ended})
+    listed = await session.suite.all(ACCESS, lambda stub: stub.ListBearerTokens, access_pb2.ListBearerTokensRequest())
+    session.show(lambda: token_lines(listed.bearer_tokens), listed)
 
 
-@app.command()
-def revoke(name: NameArgument, directory: RolesDirectoryOption, output: OutputOption = OutputFormat.TEXT) -> None:
-    """Revoke a token; services refuse it within a second."""
-
-    def remove(roles: Roles) -> Roles:
-        if name not in roles.tokens:
-            raise CtlError(f"no token is called {name!r}", Exit.NOT_FOUND)
-        left = {token_name: token for token_name, token in roles.tokens.items() if token_name != name}
-        return Roles(roles.granting(f"token:{name}", None).grants, left)
-
-    change_roles(directory, remove)
-    show(output, [line(f"The token {name} was revoked.")], {"name": name})
+@command(token, "revoke")
+async def revoke_token(session: CommandSession, name: NameArgument, reason: ReasonOption = "") -> None:
+    """Revoke a token; all nodes refuse it within a second."""
+    request = access_pb2.DeleteBearerTokenRequest(holder=name, **origin(reason))
+    response = await session.suite.leader(ACCESS.call(lambda stub: stub.DeleteBearerToken, request))
+    session.show(lambda: [line(good("Revoked"), f" the token of {name}.")], response)
 
 
-def _role_of(roles: Roles, name: str) -> str:
-    role, clusters = roles.role_of([name]), roles.clusters_of([name])
-    return ", ".join(str(Grant(Role.OPERATOR, cluster)) for cluster in clusters) if clusters else role.word
+@command(role, "set")
+async def set_role(
+    session: CommandSession,
+    principal: PrincipalArgument,
+    roles: Annotated[
+        list[str], typer.Argument(metavar="ROLE...", help="operator, admin, or operator@PATTERN for some clusters.")
+    ],
+    reason: ReasonOption = "",
+) -> None:
+    """Replace the roles of a name. A certificate also keeps the role that it contains."""
+    grants = [str(parse_grant(text)) for text in roles]
+    request = access_pb2.SetRoleBindingRequest(principal=principal, roles=grants, **origin(reason))
+    response = await session.suite.leader(ACCESS.call(lambda stub: stub.SetRoleBinding, request))
+    session.show(lambda: role_lines([response.role_binding]), response)
+
+
+@command(role, "delete")
+async def delete_role(session: CommandSession, principal: PrincipalArgument, reason: ReasonOption = "") -> None:
+    """Delete the roles of a name. The role in a certificate ends only with `primacy certs revoke`."""
+    request = access_pb2.DeleteRoleBindingRequest(principal=principal, **origin(reason))
+    response = await session.suite.leader(ACCESS.call(lambda stub: stub.DeleteRoleBinding, request))
+    session.show(lambda: [line(good("Deleted"), f" the roles of {response.role_binding.principal}.")], response)
+
+
+@command(role, "list")
+async def list_roles(session: CommandSession) -> None:
+    """List the names that have roles; `primacy certs list` shows the roles in certificates."""
+    listed = await session.suite.all(ACCESS, lambda stub: stub.ListRoleBindings, access_pb2.ListRoleBindingsRequest())
+    session.show(lambda: role_lines(listed.role_bindings), listed)
+
+
+@command(invitation, "list")
+async def list_invitations(session: CommandSession) -> None:
+    """List the invitations that have not expired."""
+    listed = await _invitations(session)
+    session.show(lambda: invitation_lines(listed.join_tokens), listed)
+
+
+@command(invitation, "cancel")
+async def cancel_invitation(
+    session: CommandSession,
+    invitation_id: Annotated[str, typer.Argument(metavar="ID", help="From `primacy invitation list`.")] = "",
+    everything: Annotated[bool, typer.Option("--all", help="Cancel all invitations.")] = False,
+    reason: ReasonOption = "",
+) -> None:
+    """Cancel an invitation. A node that has redeemed it, but is not a member yet, loses its access."""
+    if bool(invitation_id) == everything:
+        raise CtlError("give an ID or --all", Exit.USAGE)
+    listed = (await _invitations(session, from_leader=True)).join_tokens
+    chosen = [entry for entry in listed if everything or invitation_id in (entry.digest, entry.digest[:SHOWN_DIGITS])]
+    if not chosen and not everything:
+        raise CtlError(f"`primacy invitation list` has no invitation {invitation_id}", Exit.NOT_FOUND)
+    cancelled = []
+    for entry in chosen:
+        request = access_pb2.DeleteJoinTokenRequest(digest=entry.digest, **origin(reason))
+        cancelled.append(
+            (await session.suite.leader(ACCESS.call(lambda stub: stub.DeleteJoinToken, request))).join_token
+        )
+    session.show(lambda: cancellation_lines(cancelled), {"join_tokens": cancelled})
+
+
+async def _invitations(session: CommandSession, *, from_leader: bool = False) -> access_pb2.ListJoinTokensResponse:
+    request = access_pb2.ListJoinTokensRequest(
+        consistency=READ_CONSISTENCY_LINEARIZABLE if from_leader else READ_CONSISTENCY_UNSPECIFIED
+    )
+    return await session.suite.all(ACCESS, lambda stub: stub.ListJoinTokens, request, from_leader=from_leader)

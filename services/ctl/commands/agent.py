@@ -21,13 +21,13 @@ from services.ctl.commands.setup import (
     parse_token,
     systemctl,
 )
-from services.ctl.enrollment import enroll
+from services.ctl.enrollment import enroll_file
 from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import short_address
 from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
 from services.ctl.text import good, line, strong
-from services.shared.runtime.certificates import AGENT, names_in, private_key
+from services.shared.runtime.certificates import AGENT, names_in
 from services.shared.runtime.private_files import replace_file
 
 _UNIT: Final = "primacy-agent.service"
@@ -69,7 +69,7 @@ def join(
         settings = AgentSettings((short_address(node),), servers, tls, str(data_dir))
         data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         file.parent.mkdir(parents=True, exist_ok=True)
-        authority, enrollment = enroll(node, invitation, private_key(Path(tls.key_file)))
+        authority, enrollment = enroll_file(node, invitation, Path(tls.key_file))
         if Path(tls.ca_file).exists() and Path(tls.ca_file).read_bytes() != authority:
             (data_dir / "state.json").unlink(missing_ok=True)  # The fencing tokens of another group.
         replace_file(Path(tls.ca_file), authority)

@@ -1,36 +1,41 @@
-"""`primacy certs`: a private certificate authority, certificates for nodes and users, and their roles."""
+"""`primacy certs`: the certificates of the group, and a private certificate authority in a directory."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
+from cryptography import x509
+from primacy.consensus.v1 import access_pb2
+from primacy.consensus.v1.registry_pb2 import READ_CONSISTENCY_LINEARIZABLE, READ_CONSISTENCY_UNSPECIFIED
 
 from services.ctl.certificates import (
     HERE,
-    ROLES_FILE,
     Authority,
     Certificate,
     DirectoryOption,
     RoleOption,
-    RolesDirectoryOption,
-    change_roles,
     check_name,
     parse_grant,
-    read_roles,
     unusable,
 )
+from services.ctl.client import ACCESS
+from services.ctl.commands.access import ReasonOption, origin
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
-from services.ctl.session import OutputOption, show
+from services.ctl.session import CommandSession, OutputOption, command, show
 from services.ctl.text import good, line, strong
-from services.shared.runtime.certificates import AGENT
-from services.shared.runtime.roles import Grant, Role, typed
+from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
+from services.shared.runtime.certificates import AGENT, key_id, names_in
+from services.shared.runtime.roles import Grant, Role
 from services.shared.runtime.values import ALL_SERVICES
 
-app = typer.Typer(help="Sign certificates with an authority that is on no node, or revoke them.", no_args_is_help=True)
+app = typer.Typer(
+    help="List and revoke certificates, or sign some with an authority that is on no node.", no_args_is_help=True
+)
 
 _NODE: Final = Grant(Role.NODE)
 DaysOption = Annotated[int, typer.Option(min=1, max=3650, help="Validity of the certificate.")]
@@ -47,11 +52,10 @@ def init(directory: DirectoryOption = HERE, output: OutputOption = OutputFormat.
         ) from None
     except OSError as error:
         raise unusable(directory, error) from None
-    change_roles(directory, lambda roles: roles)
     message = line(
         good("made"), " an authority in ", strong(str(directory)), "; next: primacy certs node NAME --host HOST"
     )
-    show(output, [message], {"ca_file": str(directory / "ca.pem"), "roles_file": str(directory / ROLES_FILE)})
+    show(output, [message], {"ca_file": str(directory / "ca.pem")})
 
 
 @app.command()
@@ -64,8 +68,8 @@ def node(
 ) -> None:
     """Sign a certificate for the services of a node, or renew it."""
     issued = _issue(directory, name, (name, *(host or ()), "localhost", "127.0.0.1"), days, _NODE)
-    variables = ["TLS_CERT_FILE", "TLS_KEY_FILE", "TLS_CA_FILE", "ROLES_FILE"]
-    files = [issued.cert, issued.key, issued.ca, directory / ROLES_FILE]
+    variables = ["TLS_CERT_FILE", "TLS_KEY_FILE", "TLS_CA_FILE"]
+    files = [issued.cert, issued.key, issued.ca]
     settings = [line(f"  {ALL_SERVICES}{setting}={file}") for setting, file in zip(variables, files, strict=True)]
     heading = line(good("signed"), f" {issued.cert} for {days} days; settings of the node:")
     show(output, [heading, *settings], _value(issued, _NODE))
@@ -93,7 +97,7 @@ def user(
     directory: DirectoryOption = HERE,
     output: OutputOption = OutputFormat.TEXT,
 ) -> None:
-    """Sign or renew a certificate for a user or program, and assign a role."""
+    """Sign or renew a certificate for a user or program, which contains its role."""
     grant = parse_grant(role)
     issued = _issue(directory, name, (), days, grant)
     files = (
@@ -104,30 +108,92 @@ def user(
     show(output, [heading, line(f"  {files}")], _value(issued, grant))
 
 
-@app.command()
-def revoke(
-    name: Annotated[str, typer.Argument(help="Name of a certificate.")],
-    directory: RolesDirectoryOption,
-    output: OutputOption = OutputFormat.TEXT,
+@command(app, "list")
+async def list_certificates(session: CommandSession) -> None:
+    """List the certificates that the group has issued, and all that it has revoked.
+
+    A certificate of a user or an agent that is listed as valid stays so when the node that signed it is removed.
+    """
+    listed = await _certificates(session)
+    session.show(lambda: certificate_lines(listed.certificates), listed)
+
+
+@command(app)
+async def revoke(
+    session: CommandSession,
+    certificate: Annotated[
+        str,
+        typer.Argument(
+            metavar="NAME|KEY|FILE",
+            help="A name or a key in `primacy certs list`, or the PEM file of a certificate that it does not list.",
+        ),
+    ],
+    reason: ReasonOption = "",
 ) -> None:
-    """Refuse all certificates of this name; run it on each node, whose services apply it within a second."""
-    check_name(name)
-    file = change_roles(directory, lambda roles: roles.granting(name, Grant(Role.REVOKED)))
-    show(output, [line(good("revoked"), f" {name} in {file}")], {"name": name, "roles_file": str(file)})
+    """Refuse a certificate on all nodes, within a second and for good.
+
+    A name stands for the certificates that it has now, so it can get a new one. All certificates for the same key are
+    refused. The certificates of a node end with `primacy consensus remove`.
+    """
+    holders = _in_file(Path(certificate))
+    holders = holders or _selected((await _certificates(session, from_leader=True)).certificates, certificate)
+    for key, holder in holders.items():
+        request = access_pb2.RevokeCertificateRequest(key_id=key, holder=holder, **origin(reason))
+        await session.suite.leader(ACCESS.call(lambda stub: stub.RevokeCertificate, request))
+    lines = [
+        line(good("Revoked"), f" the certificate of {holder}, key {key[:SHOWN_DIGITS]}.")
+        for key, holder in holders.items()
+    ]
+    session.show(lambda: lines, {"key_ids": list(holders)})
+
+
+async def _certificates(session: CommandSession, *, from_leader: bool = False) -> access_pb2.ListCertificatesResponse:
+    request = access_pb2.ListCertificatesRequest(
+        consistency=READ_CONSISTENCY_LINEARIZABLE if from_leader else READ_CONSISTENCY_UNSPECIFIED
+    )
+    return await session.suite.all(ACCESS, lambda stub: stub.ListCertificates, request, from_leader=from_leader)
+
+
+def _in_file(file: Path) -> dict[str, str]:
+    """Return the name in a certificate file by its key id; nothing if there is no such file."""
+    if not file.is_file():
+        return {}
+    try:
+        certificate = x509.load_pem_x509_certificate(file.read_bytes())
+    except OSError as error:
+        raise unusable(file, error) from None
+    except ValueError:
+        raise CtlError(f"{file} has no certificate in PEM", Exit.USAGE) from None
+    return {key_id(certificate.public_key()): next(iter(names_in(certificate)), "")}
+
+
+def _selected(listed: Sequence[access_pb2.Certificate], text: str) -> dict[str, str]:
+    """Return the names of the certificates with a name or a key, by key id; raise `CtlError` if there is none."""
+    matching = [
+        entry
+        for entry in listed
+        if text in entry.names or (len(text) >= SHOWN_DIGITS and entry.key_id.startswith(text))
+    ]
+    if not matching:
+        raise CtlError(
+            f"`primacy certs list` has no certificate {text}; for one of `primacy certs user` or of another PKI, "
+            "give its PEM file",
+            Exit.NOT_FOUND,
+        )
+    left = [entry for entry in matching if entry.state != entry.STATE_REVOKED] or matching
+    # An agent may have the name of the node on its host.
+    chosen = [entry for entry in left if entry.role != str(_NODE)] or left
+    return {entry.key_id: next(iter(entry.names), "") for entry in chosen}
 
 
 def _issue(directory: Path, name: str, hosts: tuple[str, ...], days: int, grant: Grant) -> Certificate:
     check_name(name)
-    if read_roles(directory).role_of([typed(name)]) is Role.REVOKED:
-        raise CtlError(f"{name} was revoked, and its old certificate would work again: take another name", Exit.REFUSED)
     try:
-        certificate = Authority(directory).issue(name, hosts, timedelta(days=days), grant if hosts else None)
+        return Authority(directory).issue(name, hosts, timedelta(days=days), grant)
     except FileNotFoundError:
         raise CtlError(f"{directory} has no authority: run `primacy certs init` first", Exit.NOT_FOUND) from None
     except OSError as error:
         raise unusable(directory, error) from None
-    change_roles(directory, lambda roles: roles.granting(name, grant))
-    return certificate
 
 
 def _value(certificate: Certificate, grant: Grant) -> dict[str, object]:

@@ -23,22 +23,23 @@ from primacy.consensus.v1 import consensus_pb2, registry_pb2, state_pb2, state_p
 
 from services.ctl.arguments import parse_endpoint, parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
-from services.ctl.client import GET_STATUS, GROUP, Api, Suite, leader_first, members
+from services.ctl.client import GET_STATUS, GROUP, Api, CallFailed, Suite, leader_first, members
 from services.ctl.commands.status import node_status
-from services.ctl.enrollment import enroll
+from services.ctl.enrollment import enroll_file
 from services.ctl.failure import CtlError, Exit
 from services.ctl.health_check import NOT_SERVING, SERVING
-from services.ctl.node_files import FIRST_MEMBER_ID, NodeFiles, NodeIdentity, short_address
+from services.ctl.node_files import NodeFiles, NodeIdentity, short_address
 from services.ctl.output import OutputFormat
 from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, requester, show
 from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
-from services.shared.runtime.certificates import AGENT, NodeKeys, names_in, private_key
+from services.ctl.views.access import SHOWN_DIGITS
+from services.shared.runtime.certificates import AGENT, FIRST_MEMBER_ID, NodeKeys, names_in
 from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.private_files import replace_file
-from services.shared.runtime.roles import Grant, Role, Roles, typed
+from services.shared.runtime.roles import CERTIFICATE_REFUSED
 from services.shared.runtime.settings import load_settings
 from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write
 from services.shared.topology.key import InstanceKey, host_fault
@@ -198,14 +199,14 @@ def join(
                 # With the new certificate, the services would create a store for the old id.
                 systemctl(_TARGET, "stop")
             files.create_directories()
-            files.prepare_further(node, *enroll(inviter, invitation, private_key(files.keys.signer_key)))
+            files.prepare_further(node, *enroll_file(inviter, invitation, files.keys.signer_key, node.name))
             options.progress(f"Received a certificate, the configuration and the passwords from {inviter.host}.")
             asyncio.run(_add_member(files, node, inviter, replace, options))
             files.activate()
 
     async def start() -> tuple[bool, Sequence[consensus_pb2.Member]]:
         async with _suite(files.config_file, inviter, node.address) as suite:
-            if all(member.member_id != files.joining_id() for member in (await _leader_status(suite)).members):
+            if not await _is_member(suite, inviter, files.joining_id()):
                 raise CtlError(f"{node.name} is not a member of this group any more. {_empty(files)}", Exit.REFUSED)
             return await _start(suite, node, options), (await _leader_status(suite)).members
 
@@ -230,7 +231,29 @@ async def _add_member(
             options.progress(f"Removed {replaced.name} from the group.")
         addition = consensus_pb2.AddMemberRequest(member=member, auto_promote=True)
         await suite.leader(GROUP.call(lambda stub: stub.AddMember, addition))
+        replace_file(files.joined_file, (await _leader_trust(suite)).SerializeToString())
     options.progress(f"Added {node.name} as a learner.")
+
+
+async def _is_member(suite: Suite, inviter: NodeAddress, member_id: int) -> bool:
+    try:
+        await suite.at(inviter.endpoint(Service.CONSENSUS), GET_STATUS)
+    except CallFailed as failure:
+        if failure.remote.reason == CERTIFICATE_REFUSED:
+            return False
+    return any(member.member_id == member_id for member in (await _leader_status(suite)).members)
+
+
+async def _leader_trust(suite: Suite) -> state_pb2.TrustState:
+    """Return whom the group trusts now, or raise `CtlError`."""
+    watch = _STATE.stream(lambda stub: stub.WatchTrust, state_pb2.WatchTrustRequest())
+    endpoint = (await _leader_status(suite)).member.api_endpoint
+    with contextlib.suppress(TimeoutError, CallFailed):
+        async with asyncio.timeout(_CALL_S), contextlib.aclosing(suite.stream_at(endpoint, watch)) as messages:
+            async for message in messages:
+                if message.HasField("state"):
+                    return message.state
+    raise CtlError(f"the leader at {endpoint} did not respond; repeat the command", Exit.UNAVAILABLE)
 
 
 def member_to_replace(
@@ -275,10 +298,11 @@ async def invite(
 ) -> None:
     """Print the command that adds a node or an agent, or that gives a user a certificate.
 
-    Run it as root on any node. Its token works once. Whoever has the token for a node can get the MySQL passwords.
+    Run it as root on any node. Its token works once; `primacy invitation cancel` ends it early. Whoever has the
+    token for a node can get the MySQL passwords.
     """
     settings = session.suite.settings
-    if settings is None or not settings.tls_enabled or settings.roles_file is None:
+    if settings is None or not settings.tls_enabled:
         raise CtlError("run this as root on a node that `primacy init` or `primacy join` has set up", Exit.REFUSED)
     if user and agent:
         raise CtlError("give --user or --agent, not both", Exit.USAGE)
@@ -287,9 +311,9 @@ async def invite(
         check_name(user)
         if any(member.name == user for member in (await session.suite.first(GET_STATUS)).members):
             raise CtlError(f"{user} is the name of a node: take another one", Exit.REFUSED)
-    for name in [user] if user else hosts:
-        _check_role(name, grant, settings)
     name = user or ",".join(hosts)
+    if name and NodeKeys.of(settings.tls_files[2]) is None:
+        raise CtlError("this group has certificates of another PKI, which must also sign this one", Exit.REFUSED)
     token, stored = await _invite(session.suite, name, str(grant) if name else "", expires)
     address = short_address(settings.address)
     text, place = _join_command(address, token), "on the new node"
@@ -297,7 +321,12 @@ async def invite(
         text = f"primacy {'login' if user else 'agent join'} {address} --token {token}"
         place = f"as {user}" if user else f"as root on {hosts[0]}"
     heading = f"Run this {place}, before {time_text(stored.expire_time)}:"
-    value = {"token": token, "address": address, "expires": stored.expire_time.ToJsonString()}
+    value = {
+        "token": token,
+        "id": stored.digest[:SHOWN_DIGITS],
+        "address": address,
+        "expires": stored.expire_time.ToJsonString(),
+    }
     session.show(lambda: [line(heading), line(f"  {text}")], value)
 
 
@@ -305,16 +334,6 @@ def _parse_host(text: str) -> str:
     if problem := host_fault(host := text.strip()):
         raise CtlError(f"--agent: {text!r} {problem}", Exit.USAGE)
     return InstanceKey.of(host, 0).host
-
-
-def _check_role(name: str, grant: Grant, settings: CtlSettings) -> None:
-    """Raise `CtlError` unless a certificate with this name would have exactly the given role."""
-    assert settings.roles_file is not None
-    if NodeKeys.of(settings.tls_files[2]) is None:
-        raise CtlError("this group has certificates of another PKI, which must also sign this one", Exit.REFUSED)
-    role = Roles.parse(settings.roles_file.read_text(encoding="utf-8")).role_of([typed(name), typed(grant.uri)])
-    if role is Role.REVOKED or role > grant.role:
-        raise CtlError(f"{settings.roles_file} lists {name} as {role.word}: take another name", Exit.REFUSED)
 
 
 async def _invite(suite: Suite, user: str, role: str, expires: str) -> tuple[str, registry_pb2.JoinToken]:
@@ -349,7 +368,7 @@ def login(
     files = {"cert_file": directory / "user.pem", "key_file": directory / "user.key", "ca_file": directory / "ca.pem"}
     with file_errors():
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        authority, enrollment = enroll(node, invitation, private_key(files["key_file"]))
+        authority, enrollment = enroll_file(node, invitation, files["key_file"])
         name = names_in(x509.load_pem_x509_certificate(enrollment.certificate))[0]
         replace_file(files["ca_file"], authority)
         replace_file(files["cert_file"], enrollment.certificate)

@@ -187,6 +187,11 @@ class ConsensusClient:
         )
         await _call("", self.state.PinServerKey(request, timeout=_WRITE_TIMEOUT_S))
 
+    async def record_certificate(self, certificate: registry_pb2.IssuedCertificate) -> None:
+        """Record a certificate that this node has signed; raise `JournalRefused` or `JournalUnavailable`."""
+        request = state_pb2.RecordCertificateRequest(request_id=str(new_uuid()), certificate=certificate)
+        await _call("", self.state.RecordCertificate(request, timeout=_WRITE_TIMEOUT_S))
+
     async def set_durability_state(self, node: str, state: registry_pb2.DurabilityState) -> None:
         """Store what is in force in a cluster; raise `JournalRefused` or `JournalUnavailable`."""
         request = state_pb2.SetDurabilityStateRequest(

@@ -120,7 +120,8 @@ def _is_recorded(message: Message, field: Any) -> bool:
 log = logging.getLogger(__name__)
 
 RECORDED: Final = frozenset(method for method, role in REQUIRED.items() if role in (Role.OPERATOR, Role.ADMIN)) | {
-    "/primacy.consensus.v1.StateService/CreateJoinToken"
+    "/primacy.consensus.v1.StateService/CreateJoinToken",
+    "/primacy.consensus.v1.StateService/RedeemJoinToken",
 }
 """Full names of the methods whose calls are recorded; each has a single request."""
 _MAX_NAME: Final = 200

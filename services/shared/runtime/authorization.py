@@ -5,35 +5,40 @@ The role may be limited to some clusters: then a call must name what it changes,
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from dataclasses import dataclass, replace
-from datetime import datetime
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from pathlib import Path
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, TypeVar
 
 import grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2
 
-from services.shared.runtime.callers import FORWARDED_CALLER, PRESENTED_CALLER, Caller, current_caller, set_caller
+from services.shared.runtime.callers import (
+    FORWARDED_CALLER,
+    PRESENTED_CALLER,
+    Caller,
+    CallerCredentials,
+    current_caller,
+    set_caller,
+)
 from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.errors import DomainError, InvalidField
+from services.shared.runtime.errors import DomainError
 from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.identification import UNKNOWN, Identity, address_of, identity_of_caller, service_user
+from services.shared.runtime.identification import UNKNOWN, address_of, identity_of_caller, service_user
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
-from services.shared.runtime.reloading import Reloading
-from services.shared.runtime.roles import REQUIRED, Role, Roles, TokenRefused
+from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.trust import TrustOutdated
+from services.shared.runtime.trust_source import TrustSource
 from services.shared.topology.requests import SERVER_FIELDS, key_from_request
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-_REREAD_S: Final = 1.0
-"""How long a role that was removed from the file may remain valid."""
+_RECHECK_S: Final = 1.0
+"""How long a stream may outlast its token."""
 
 
 @dataclass
@@ -53,58 +58,12 @@ class RoleMissing(DomainError):
     def _remedy(self) -> str:
         if self.caller == UNKNOWN.name:
             return "the kernel reports no user for this connection; connect to the port of the service itself"
-        cure = f'use a token, or list "{self.caller}" under "{self.required}" in the ROLES_FILE of the services'
+        if self.required in (Role.NODE.word, Role.AGENT.word):
+            return f"only the certificate of {'a node' if self.required == Role.NODE.word else 'an agent'} has it"
+        cure = f"use a token, or ask an admin to run `primacy role set {self.caller} {self.required}`"
+        if self.caller.startswith("token:"):
+            return f"use a token of `primacy token create NAME --role {self.required}`"
         return f"run it as their user (sudo -u {service_user()}), {cure}" if self.caller.startswith("unix:") else cure
-
-
-class RolesFile:
-    """The roles of callers, read again when the file changes; while it is invalid, the previous roles apply."""
-
-    def __init__(self, path: Path | None) -> None:
-        """Read the file, or raise `OSError` or `ValueError`; without a file, no caller has a role."""
-        self._load: Callable[[], Roles] = (
-            Roles if path is None else Reloading(lambda: Roles.parse(path.read_text(encoding="utf-8")), path)
-        )
-        self._roles = self._load()
-        self._read_again_at = monotonic_s() + _REREAD_S
-
-    def roles(self) -> Roles:
-        """Return the roles, which are at most a second old."""
-        if monotonic_s() >= self._read_again_at:
-            self._read_again_at = monotonic_s() + _REREAD_S
-            self._roles = self._load()
-        return self._roles
-
-
-@dataclass(frozen=True, slots=True)
-class CallerCredentials:
-    """The credentials of a call.
-
-    Attributes:
-        identity: What the transport proves.
-        address: Address of the caller, `host:port`.
-        token: A bearer token; empty = none.
-        forwarded: The caller that the sender certified, if that is a node; empty = the sender itself.
-    """
-
-    identity: Identity
-    address: str = ""
-    token: str = ""
-    forwarded: bytes = b""
-
-    @classmethod
-    def parse(cls, data: bytes) -> Self:
-        """Return the credentials that the gateway of a node forwards, or raise `InvalidField`."""
-        try:
-            name, names, own, address, token = json.loads(data)
-            return cls(Identity(str(name), frozenset(map(str, names)), own is True), str(address), str(token))
-        except (ValueError, TypeError):
-            raise InvalidField(PRESENTED_CALLER, "does not identify a caller") from None
-
-    def serialise(self) -> bytes:
-        """Return the credentials in the form that the gateway forwards."""
-        who = self.identity
-        return json.dumps((who.name, sorted(who.names), who.own, self.address, self.token)).encode()
 
 
 def credentials_of(context: Any) -> CallerCredentials:
@@ -119,22 +78,11 @@ def credentials_of(context: Any) -> CallerCredentials:
     )
 
 
-def caller_of(credentials: CallerCredentials, roles: Roles, now: datetime) -> Caller:
-    """Return the caller with its role at a given time, or raise `TokenRefused`; pure."""
-    name, names = credentials.identity.name, credentials.identity.names
-    if credentials.token:
-        name = roles.holder_of(credentials.token, now)
-        names |= {name}
-    if credentials.identity.own:
-        return Caller(name, credentials.address, Role.NODE)
-    return Caller(name, credentials.address, roles.role_of(names), roles.clusters_of(names))
-
-
 class AuthorizationInterceptor(HandlerInterceptor):
     """Checks the role of the identified caller, and sets `current_caller`."""
 
-    def __init__(self, file: RolesFile) -> None:
-        self._file = file
+    def __init__(self, source: TrustSource) -> None:
+        self._source = source
 
     def wrap(self, handler: Any, method: str) -> Any:
         name = behaviour_name(handler)
@@ -170,12 +118,12 @@ class AuthorizationInterceptor(HandlerInterceptor):
         return CallerCredentials.parse(presented)
 
     def _authenticated(self, credentials: CallerCredentials) -> Caller:
-        """Return the caller, or raise `TokenRefused`; the audit record then names the sender of the token."""
-        roles, now = self._file.roles(), utc_now()
+        """Return the caller, or raise the errors of `Trust.caller_of`; the audit record then names the sender."""
+        trust, now = self._source.trust(), utc_now()
         try:
-            return caller_of(credentials, roles, now)
-        except TokenRefused:
-            set_caller(caller_of(replace(credentials, token=""), roles, now))
+            return trust.caller_of(credentials, now)
+        except DomainError:
+            set_caller(trust.sender_of(credentials, now))
             raise
 
     def _admit(self, method: str, credentials: CallerCredentials) -> None:
@@ -193,17 +141,24 @@ class AuthorizationInterceptor(HandlerInterceptor):
             set_caller(caller)  # Refused calls are recorded, too.
             log.warning("call.refused", extra={"caller": caller.name, "method": method, "role": caller.role.word})
             raise RoleMissing(caller.name, method, caller.role.word, "" if required is None else required.word)
+        if (
+            required > Role.VIEWER
+            and not self._source.current
+            and not self._source.trust().is_own(credentials.identity)
+        ):
+            set_caller(caller)
+            raise TrustOutdated
         return caller
 
     async def _while_admitted(
         self, method: str, credentials: CallerCredentials, messages: AsyncIterator[T]
     ) -> AsyncIterator[T]:
-        """Forward the messages of a stream, which may last for months, and check the role every second."""
-        ask_at = monotonic_s() + _REREAD_S
+        """Forward the messages of a stream, which may last for months, and check the caller after each change."""
+        checked, check_at = None, 0.0
         async for message in messages:
-            if monotonic_s() >= ask_at:
+            if (trust := self._source.trust()) is not checked or monotonic_s() >= check_at:
                 self._caller(method, credentials)
-                ask_at = monotonic_s() + _REREAD_S
+                checked, check_at = trust, monotonic_s() + _RECHECK_S
             yield message
 
 

@@ -17,15 +17,15 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import DecodeError
 
-from services.shared.runtime.authorization import RolesFile
-from services.shared.runtime.callers import Caller, current_caller
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.callers import Caller, CallerCredentials, current_caller
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.connections import Connections
 from services.shared.runtime.errors import DomainError, InvalidField
 from services.shared.runtime.identification import Identification, address_of, set_identity
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.roles import REQUIRED, Role
+from services.shared.runtime.trust_source import TrustSource
 
 log = logging.getLogger(__name__)
 
@@ -68,10 +68,9 @@ class Arrivals:
     certificate could fill the memory with requests that never end. Handlers of streams receive requests themselves.
     """
 
-    def __init__(self, identification: Identification, file: RolesFile) -> None:
-        """Create it from the identification of callers and the roles file."""
+    def __init__(self, identification: Identification, trust: TrustSource) -> None:
         self._identification = identification
-        self._file = file
+        self._trust = trust
         self.connections = Connections()
         self._arrived: Counter[str] = Counter()
         self._second_ends = 0.0
@@ -119,11 +118,15 @@ class Arrivals:
         """
         identity = await self._identification.identify(context)
         set_identity(identity)
-        if identity.own or self._file.roles().role_of(identity.names) is Role.NODE:
+        trust = self._trust.trust()
+        sender = None
+        if not trust.is_own(identity):
+            sender = trust.sender_of(CallerCredentials(identity, address_of(context.peer())), utc_now())
+        if sender is None or sender.role is Role.NODE:
             return _complete(await context.read()) if stream is None else stream
-        name = identity.name
+        name = sender.name
         if self._floods(name, weight):
-            self.connections.end(address_of(context.peer()))
+            self.connections.end(sender.address)
             raise TooManyCalls(name)
         if stream is not None:
             return stream

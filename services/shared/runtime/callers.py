@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.identification import Identity
 from services.shared.runtime.roles import Role
 
 FORWARDED_CALLER: Final = "primacy-caller-bin"
@@ -17,12 +18,49 @@ PRESENTED_CALLER: Final = "primacy-presented-bin"
 
 
 @dataclass(frozen=True, slots=True)
+class CallerCredentials:
+    """The credentials of a call.
+
+    Attributes:
+        identity: What the transport proves.
+        address: Address of the caller, `host:port`.
+        token: A bearer token; empty = none.
+        forwarded: The caller that the sender certified, if that is a node; empty = the sender itself.
+    """
+
+    identity: Identity
+    address: str = ""
+    token: str = ""
+    forwarded: bytes = b""
+
+    @property
+    def host(self) -> str:
+        return self.address.rpartition(":")[0]
+
+    @classmethod
+    def parse(cls, data: bytes) -> Self:
+        """Return the credentials that the gateway of a node forwards, or raise `InvalidField`."""
+        try:
+            name, names, own, certificate, address, token = json.loads(data)
+            pem = None if certificate is None else str(certificate).encode()
+            return cls(Identity(str(name), frozenset(map(str, names)), own is True, pem), str(address), str(token))
+        except (ValueError, TypeError):
+            raise InvalidField(PRESENTED_CALLER, "does not identify a caller") from None
+
+    def serialise(self) -> bytes:
+        """Return the credentials in the form that the gateway forwards."""
+        who = self.identity
+        certificate = None if who.certificate is None else who.certificate.decode()
+        return json.dumps((who.name, sorted(who.names), who.own, certificate, self.address, self.token)).encode()
+
+
+@dataclass(frozen=True, slots=True)
 class Caller:
     """The caller of a method.
 
     Attributes:
         name: `cert:ann`, `unix:ann` or `token:ci`; `anonymous` on a staging network without TLS; `service` for what a
-            service does without a call.
+            service does without a call; `refused:HOST` if its certificate is not accepted.
         address: Where the call came from, `127.0.0.1:41234`; empty for `service`.
         role: The role that the caller has, for all clusters.
         clusters: Patterns on the aliases of further clusters that it may change as an operator.

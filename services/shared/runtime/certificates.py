@@ -2,7 +2,7 @@
 
 The first node of a group creates the root. Every further node creates its own signing key, and gets an intermediate
 certificate for it from the node that admits it. So any node can admit others and renew its own certificate, and no
-private key leaves its host.
+private key leaves its host. The group accepts a signer only while its node is a member: see `issuers`.
 
 Certificates have the key identifiers and key usage of RFC 5280, without which Python 3.13 and later refuse them.
 """
@@ -20,6 +20,7 @@ from typing import Final, Self
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -28,7 +29,9 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from primacy.consensus.v1 import registry_pb2
 
+from services.shared.runtime.mapping import time_to_proto
 from services.shared.runtime.private_files import replace_file
 from services.shared.runtime.roles import Grant, Role
 
@@ -39,6 +42,8 @@ _AUTHORITY_LIFETIME: Final = timedelta(days=30 * 365)
 """Clients keep a copy of the root, so nothing can replace it automatically."""
 _CLOCK_SKEW: Final = timedelta(hours=1)
 """Certificates are valid from this long before their creation, for hosts whose clocks are slow."""
+
+FIRST_MEMBER_ID: Final = 1
 
 PrivateKey = ec.EllipticCurvePrivateKey
 PublicKey = ec.EllipticCurvePublicKey
@@ -67,9 +72,25 @@ def read_key(file: Path) -> PrivateKey:
     return key
 
 
-def key_id(key: PublicKey) -> str:
+def key_id(key: CertificatePublicKeyTypes) -> str:
     """Return the SHA-256 of a public key, in hexadecimal digits."""
     return hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
+
+
+def member_id_of(signer_key: PublicKey) -> int:
+    """Return the member id of a node that joins with a signing key."""
+    return max(int(key_id(signer_key)[:12], 16), FIRST_MEMBER_ID + 1)
+
+
+def signer_record(chain: bytes, node: str, member_id: int) -> registry_pb2.NodeSigner:
+    """Return the group's record of the first certificate in a chain (PEM), which is that of a signer."""
+    certificate = x509.load_pem_x509_certificate(chain)
+    return registry_pb2.NodeSigner(
+        key_id=key_id(certificate.public_key()),
+        node=node,
+        member_id=member_id,
+        certificate=certificate.public_bytes(Encoding.PEM),
+    )
 
 
 def names_in(certificate: x509.Certificate) -> tuple[str, ...]:
@@ -121,7 +142,7 @@ class Signer:
             name: The common name.
             hosts: Host names and addresses of a server. Without any, the certificate is valid only for a client: that
                 of a person must not impersonate a host. Nor must that of an agent, whose host may also have a node.
-            grant: The role that the certificate carries; None = only the roles file can assign one.
+            grant: The role that the certificate carries; None = only `primacy role set` can assign one.
         """
         names = [_host_name(host) for host in dict.fromkeys(hosts)]
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -148,6 +169,16 @@ class Signer:
         if not isinstance(key, PublicKey):
             raise ValueError("the agent has no elliptic curve key")
         return self.sign_agent([str(name.value) for name in alternatives.value if name.value != AGENT.uri], key, now)
+
+    def record(self, chain: bytes) -> registry_pb2.IssuedCertificate:
+        """Return the group's record of a certificate that this signer has returned for a user or an agent."""
+        certificate = x509.load_pem_x509_certificate(chain)
+        return registry_pb2.IssuedCertificate(
+            key_id=key_id(certificate.public_key()),
+            names=names_in(certificate),
+            issuer_key_id=key_id(self.key.public_key()),
+            expire_time=time_to_proto(certificate.not_valid_after_utc),
+        )
 
     def _sign(self, builder: x509.CertificateBuilder) -> bytes:
         identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())

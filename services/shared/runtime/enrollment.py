@@ -7,14 +7,16 @@ import hashlib
 import re
 import secrets
 from dataclasses import dataclass, field
-from typing import Final, Self
+from typing import Annotated, Final, Self
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 PATH: Final = "/join"
 """GET returns the certificates of the authority as PEM, POST redeems a token."""
+KEY_REFUSED: Final = 409
+"""Status of the response if the client has to repeat its request with a new key; the token is not used up."""
 
 _SECRET_BYTES: Final = 16
 _TOKEN: Final = re.compile(r"primacy_(join|login|agent)_([\w-]{64})", re.ASCII)
@@ -65,10 +67,12 @@ class EnrollmentRequest(Struct, frozen=True):
 
     Attributes:
         signing_request: PKCS #10, PEM. It proves that the client has the key; its names and extensions are ignored.
+        node: The name of a node that joins, for the group's records.
     """
 
     secret: bytes
     signing_request: bytes
+    node: Annotated[str, Meta(max_length=64)] = ""
 
 
 class Enrollment(Struct, frozen=True):

@@ -21,7 +21,6 @@ from services.shared.runtime.authorization import (
     ClusterLimits,
     ClusterNotAllowed,
     RoleMissing,
-    RolesFile,
 )
 from services.shared.runtime.call_limits import Arrivals, CallLimits, TooManyCalls
 from services.shared.runtime.contract import public_method_descriptors
@@ -32,9 +31,19 @@ from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_n
 from services.shared.runtime.process import await_free
 from services.shared.runtime.reflection import add_reflection
 from services.shared.runtime.relay import Relay, TooManyStreams, WrongPort
-from services.shared.runtime.roles import CLUSTER_NOT_ALLOWED, REQUIRED, ROLE_MISSING, TOKEN_REFUSED, Role, TokenRefused
+from services.shared.runtime.roles import (
+    CERTIFICATE_REFUSED,
+    CLUSTER_NOT_ALLOWED,
+    REQUIRED,
+    ROLE_MISSING,
+    TOKEN_REFUSED,
+    TRUST_OUTDATED,
+    Role,
+)
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import ErrorRule, ErrorTable, to_status
+from services.shared.runtime.trust import CertificateRefused, TokenRefused, TrustOutdated
+from services.shared.runtime.trust_source import TrustSource
 from services.shared.runtime.values import is_loopback
 
 log = logging.getLogger(__name__)
@@ -49,6 +58,8 @@ _REFUSALS: Final[ErrorTable] = {
     RoleMissing: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, ROLE_MISSING),
     ClusterNotAllowed: ErrorRule(grpc.StatusCode.PERMISSION_DENIED, CLUSTER_NOT_ALLOWED),
     TokenRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, TOKEN_REFUSED),
+    CertificateRefused: ErrorRule(grpc.StatusCode.UNAUTHENTICATED, CERTIFICATE_REFUSED),
+    TrustOutdated: ErrorRule(grpc.StatusCode.UNAVAILABLE, TRUST_OUTDATED),
     TooManyCalls: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_CALLS"),
     TooManyStreams: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOO_MANY_STREAMS"),
     WrongPort: ErrorRule(grpc.StatusCode.UNIMPLEMENTED, "WRONG_PORT"),
@@ -71,7 +82,7 @@ _OPTIONS: Final = (
 
 
 class UnsafeListener(Exception):
-    """A listener on another address than loopback without TLS, or one with TLS but without a roles file."""
+    """A listener on another address than loopback without TLS."""
 
 
 def unwrap(error: BaseException) -> BaseException:
@@ -195,6 +206,7 @@ class GrpcServer:
         *,
         interceptors: Sequence[grpc.aio.ServerInterceptor] = (),
         options: Sequence[tuple[str, int]] = (),
+        trust: TrustSource | None = None,
         audit: Send | None = None,
         replaced: Replaced = lambda _method, _request: None,
         discovery_endpoint: str = "",
@@ -207,6 +219,7 @@ class GrpcServer:
             services: Full names of the gRPC services, for reflection and health.
             interceptors: Interceptors of this service; their exceptions reach the caller like those of methods.
             options: gRPC channel arguments that replace the default ones.
+            trust: Whom the group trusts; the server runs it. None = the process belongs to no group.
             audit: Sends records of calls to the group; None = they are in the log of this service only.
             replaced: Returns the value that a call replaces, for these records.
             discovery_endpoint: Address of discovery, for operators who are limited to some clusters.
@@ -218,18 +231,20 @@ class GrpcServer:
         service = domain.partition(".")[0]
         output = AuditOutput(settings.audit_log, service, settings.node) if settings.audit_log else None
         self._audit = AuditTrail(output, audit)
-        roles, errors = RolesFile(settings.roles_file), ErrorInterceptor(domain, {**_REFUSALS, **table})
-        arrivals = Arrivals(self._identification, roles)
+        self._trust = trust = trust or TrustSource(settings)
+        self._following: asyncio.Task[None] | None = None
+        errors = ErrorInterceptor(domain, {**_REFUSALS, **table})
+        arrivals = Arrivals(self._identification, trust)
         self._connections = arrivals.connections
         public = any(path.split("/")[1] in services for path in public_method_descriptors())
-        self._relay = Relay(service if public else "", relay_to or {}, settings, roles, errors)
+        self._relay = Relay(service if public else "", relay_to or {}, settings, trust, errors)
         self.grpc: grpc.aio.Server = grpc.aio.server(
             interceptors=(
                 HandlerCache(arrivals, errors),
                 self._relay,
                 AuditInterceptor(settings.node, self._audit, replaced),
                 errors,
-                AuthorizationInterceptor(roles),
+                AuthorizationInterceptor(trust),
                 CallLimits(),
                 ClusterLimits(discovery_endpoint, settings),
                 *interceptors,
@@ -245,7 +260,7 @@ class GrpcServer:
         """Bind a listener and return its port; wait up to two seconds for an address that is in use.
 
         Raises:
-            UnsafeListener: Off loopback without TLS and without `allow_plaintext`, or with TLS and without roles.
+            UnsafeListener: Off loopback without TLS and without `allow_plaintext`.
             RuntimeError: The address is in use, or does not belong to this host.
         """
         problem = self._settings.listener_problem(host_port)
@@ -265,6 +280,7 @@ class GrpcServer:
         """Start to serve; health stays NOT_SERVING until `set_serving` is called."""
         for service in ("", *self._services):
             await self.set_serving(service, serving=False)
+        self._following = asyncio.create_task(self._trust.run())
         await self.grpc.start()
         self._audit.start()
 
@@ -287,6 +303,9 @@ class GrpcServer:
         self._health.stop()
         self._relay.end_streams()
         await self.grpc.stop(STOP_GRACE_S)
+        if self._following is not None:
+            self._following.cancel()
+            await asyncio.wait((self._following,))
         await self._relay.close()
         await self.close_audit()
 

@@ -150,13 +150,17 @@ class Identity:
 
     Attributes:
         name: Its name with the kind, such as `cert:ann` or `unix:ann`.
-        names: All names that the roles file may contain for it, each with its kind.
+        names: All of its names, each with its kind.
         own: It is the user of the service, or root, or this platform cannot identify local users: it has every role.
+        certificate: Its certificate, PEM, whose chain TLS has verified; None = it has none.
+        chain: The further certificates that it has sent, PEM; empty if they are not known.
     """
 
     name: str
     names: frozenset[str] = frozenset()
     own: bool = False
+    certificate: bytes | None = None
+    chain: bytes = b""
 
 
 ANONYMOUS: Final = Identity("anonymous", own=True)
@@ -180,17 +184,24 @@ def set_identity(identity: Identity) -> None:
 def certified_names(context: grpc.aio.ServicerContext[Any, Any]) -> frozenset[str] | None:
     """Return the names in the caller's certificate; None without TLS."""
     facts = context.auth_context()
-    if tuple(facts.get("transport_security_type", ())) != (b"ssl",):
-        return None
+    return _names(facts) if tuple(facts.get("transport_security_type", ())) == (b"ssl",) else None
+
+
+def _names(facts: Any) -> frozenset[str]:
     names = (*facts.get("x509_subject_alternative_name", ()), *facts.get("x509_common_name", ()))
     return frozenset(name.decode("utf-8", "replace") for name in names)
 
 
 def of_certificate(context: grpc.aio.ServicerContext[Any, Any]) -> Identity:
     """Return the identity of a caller with TLS: its common name, or else the first other name in its certificate."""
-    names = certified_names(context) or frozenset()
-    common = b"".join(context.auth_context().get("x509_common_name", ())).decode("utf-8", "replace")
-    return Identity(f"cert:{common or min(names, default='?')}", frozenset(f"cert:{name}" for name in names))
+    facts = context.auth_context()
+    names, common = _names(facts), b"".join(facts.get("x509_common_name", ())).decode("utf-8", "replace")
+    return Identity(
+        f"cert:{common or min(names, default='?')}",
+        frozenset(f"cert:{name}" for name in names),
+        certificate=b"".join(facts.get("x509_pem_cert", ())),
+        chain=b"".join(facts.get("x509_pem_cert_chain", ())),
+    )
 
 
 class LoopbackIdentities:

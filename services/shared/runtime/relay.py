@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
 import grpc
 
-from services.shared.runtime.authorization import RolesFile, caller_of, credentials_of
+from services.shared.runtime.authorization import credentials_of
 from services.shared.runtime.call_limits import CallLimits, at_end
 from services.shared.runtime.callers import PRESENTED_CALLER
 from services.shared.runtime.clock import utc_now
@@ -24,9 +23,10 @@ from services.shared.runtime.errors import DependencyUnavailable, DomainError
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.grpc_client import end_if_cancelled, open_wide_channel
 from services.shared.runtime.interceptors import HandlerInterceptor
-from services.shared.runtime.roles import REQUIRED, Role, TokenRefused
+from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error, transport_message
+from services.shared.runtime.trust_source import TrustSource
 
 MOST_STREAMS: Final = 256
 """Maximum number of relayed streams per process: half of what a wide channel carries before calls have to wait."""
@@ -64,9 +64,9 @@ class TooManyStreams(DomainError):
 class _Upstream:
     """Relays calls to one process."""
 
-    def __init__(self, process: str, endpoint: str, settings: ServiceSettings, roles: RolesFile) -> None:
+    def __init__(self, process: str, endpoint: str, settings: ServiceSettings, trust: TrustSource) -> None:
         self._name = f"{process} at {endpoint}"
-        self._roles = roles
+        self._trust = trust
         # Streams stay open for months, and must not take the connections that other calls need.
         self._call_channel: Any = open_wide_channel(endpoint, settings)
         self._stream_channel: Any = open_wide_channel(endpoint, settings)
@@ -107,9 +107,12 @@ class _Upstream:
         """Apply the limits of viewers, and return the timeout and the metadata for the relayed call."""
         credentials = credentials_of(context)
         if REQUIRED[method] is Role.VIEWER:  # Other calls must reach the process that records them.
-            with suppress(TokenRefused):  # That process refuses the token.
-                caller = caller_of(credentials, self._roles.roles(), utc_now())
-                await self._limits.admit(caller, streaming=streaming)
+            trust, now = self._trust.trust(), utc_now()
+            try:
+                caller = trust.caller_of(credentials, now)
+            except DomainError:  # That process decides.
+                caller = trust.sender_of(credentials, now)
+            await self._limits.admit(caller, streaming=streaming)
         metadata = [(key, value) for key, value in context.invocation_metadata() or () if key in _PASSED_ON]
         metadata.append((PRESENTED_CALLER, credentials.serialise()))
         return {"timeout": context.time_remaining(), "metadata": tuple(metadata)}
@@ -145,7 +148,7 @@ class Relay(grpc.aio.ServerInterceptor):
         process: str,
         endpoints: Mapping[str, str],
         settings: ServiceSettings,
-        roles: RolesFile,
+        trust: TrustSource,
         errors: HandlerInterceptor,
     ) -> None:
         """Create the relay; it connects at the first call.
@@ -157,7 +160,7 @@ class Relay(grpc.aio.ServerInterceptor):
         """
         self.port = 0
         self._process = process
-        self._upstreams = {name: _Upstream(name, endpoint, settings, roles) for name, endpoint in endpoints.items()}
+        self._upstreams = {name: _Upstream(name, endpoint, settings, trust) for name, endpoint in endpoints.items()}
         self._errors = errors
 
     @property

@@ -1,27 +1,21 @@
-"""What a caller may do: a role for each method, and the roles that certificates and a file give to callers; pure."""
+"""What a caller may do: the roles, and the one that each method needs; pure. `trust` finds the role of a caller."""
 
 from __future__ import annotations
 
 import enum
-import hashlib
-import hmac
-import json
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
-from fnmatch import fnmatchcase
-from typing import Any, Final, Self
+from dataclasses import dataclass
+from typing import Final, Self
 from urllib.parse import quote, unquote
-
-from services.shared.runtime.errors import DomainError
 
 ROLE_MISSING: Final = "ROLE_MISSING"
 """Reason of the error for a caller who does not have the role for a method."""
 TOKEN_REFUSED: Final = "TOKEN_REFUSED"  # noqa: S105  It is no token.
+CERTIFICATE_REFUSED: Final = "CERTIFICATE_REFUSED"
+TRUST_OUTDATED: Final = "TRUST_OUTDATED"
 CLUSTER_NOT_ALLOWED: Final = "CLUSTER_NOT_ALLOWED"
-REFUSALS: Final = frozenset({ROLE_MISSING, TOKEN_REFUSED, CLUSTER_NOT_ALLOWED})
+REFUSALS: Final = frozenset({ROLE_MISSING, TOKEN_REFUSED, CERTIFICATE_REFUSED, TRUST_OUTDATED, CLUSTER_NOT_ALLOWED})
 """Reasons of errors for callers who may not make a call, and so can make any number of them."""
 
 
@@ -30,8 +24,8 @@ class Role(enum.IntEnum):
 
     AGENT = -1
     """The agent of a database host. It reports on the servers at the names in its certificate, and reads nothing."""
-    REVOKED = 0
-    """May call nothing, even if the name also has another role."""
+    REFUSED = 0
+    """A caller whose credentials are not accepted."""
     VIEWER = 1
     """Reads everything. A caller without a role has this one."""
     OPERATOR = 2
@@ -43,7 +37,7 @@ class Role(enum.IntEnum):
 
     @property
     def word(self) -> str:
-        """Its name in the roles file and in messages."""
+        """Its name in commands and in messages."""
         return self.name.lower()
 
     def includes(self, required: Role) -> bool:
@@ -91,6 +85,10 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         "DeleteTag SetSite DeleteSite SetPool DeletePool SetClusterName DeleteClusterName DeleteServerKey",
         _A: "SetPolicy DeletePolicy DeleteDurabilityState SetSetting DeleteSetting",
     },
+    "primacy.consensus.v1.AccessService": {
+        _V: "ListRoleBindings ListBearerTokens ListCertificates ListJoinTokens",
+        _A: "SetRoleBinding DeleteRoleBinding SetBearerToken DeleteBearerToken RevokeCertificate DeleteJoinToken",
+    },
     "primacy.consensus.v1.AuditService": {_V: "ListAuditRecords"},
 }
 _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
@@ -99,7 +97,8 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     "primacy.recovery.v1.AgentService": {Role.AGENT: "Connect"},
     "primacy.consensus.v1.LeaseService": {_N: "Acquire KeepAlive Release Check"},
     "primacy.consensus.v1.StateService": {
-        _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken RedeemJoinToken"
+        _N: "PublishPrimary PinServerKey SetDurabilityState AddAuditRecords CreateJoinToken GetJoinToken "
+        "RedeemJoinToken RecordCertificate WatchTrust"
     },
     "primacy.consensus.v1.JournalService": {
         _V: "GetRecord ListRecords WatchRecords",
@@ -119,17 +118,14 @@ REQUIRED: Final[Mapping[str, Role]] = {
 """The role that each method needs, by its full name; a method that is not listed may not be called."""
 
 
-_KINDS: Final = ("cert:", "unix:", "group:", "token:", "user:")
-"""Kinds of names: a certificate, a Unix user of this host, a group of that user, a bearer token, or a person whom a
-trusted HTTP proxy authenticated."""
-_ROLE_URI: Final = "primacy:role:"
-_TOKENS: Final = "tokens"
-_SHA256: Final = re.compile("[0-9a-f]{64}")
-_OF_TOKEN: Final = {"sha256", "expires"}
+_KINDS: Final = ("cert:", "unix:", "group:", "user:")
+"""Kinds of names: a certificate, a Unix user of this host, a group of that user, or a person whom a trusted HTTP proxy
+authenticated."""
+ROLE_URI: Final = "primacy:role:"
 
 
 def typed(name: str) -> str:
-    """Return a name in a roles file with its kind; `ann` is the name of a certificate, like `cert:ann`."""
+    """Return a name with its kind; `ann` is the name of a certificate, like `cert:ann`."""
     return name if name.startswith(_KINDS) else f"cert:{name}"
 
 
@@ -144,140 +140,37 @@ class Grant:
     def parse(cls, text: str) -> Self:
         """Return the grant in `operator` or `operator@shop*`, or raise `ValueError`."""
         name, limited, clusters = text.partition("@")
-        if name.upper() not in Role.__members__:
-            raise ValueError(f"{name!r} is not a role: {', '.join(role.word for role in Role)}")
+        if name.upper() not in Role.__members__ or name.upper() == Role.REFUSED.name:
+            raise ValueError(f"{name!r} is not a role: use viewer, operator or admin")
         if limited and (Role[name.upper()] is not Role.OPERATOR or not clusters):
             raise ValueError(f"{text!r}: only operators are limited to clusters, such as operator@shop*")
         return cls(Role[name.upper()], clusters)
 
+    @classmethod
+    def of_person(cls, text: str) -> Self:
+        """Return a grant like `parse`, but none of a node or an agent: only their certificates have those."""
+        grant = cls.parse(text)
+        if grant.role in (Role.NODE, Role.AGENT):
+            raise ValueError(f"{text!r} is not a role of a person or a program: use viewer, operator or admin")
+        return grant
+
     @property
     def uri(self) -> str:
         """The alternative name with which a certificate carries this grant, such as `primacy:role:admin`."""
-        return _ROLE_URI + quote(str(self), safe="@*")
+        return ROLE_URI + quote(str(self), safe="@*")
 
     def __str__(self) -> str:
         return f"{self.role.word}@{self.clusters}" if self.clusters else self.role.word
 
 
-def _carried(names: Iterable[str]) -> Iterator[Grant]:
-    """Yield the grants among the names of a certificate."""
-    prefix = typed(_ROLE_URI)
+def carried(names: Iterable[str]) -> Iterator[Grant]:
+    """Yield the grants among the names of a caller, each with its kind."""
+    prefix = typed(ROLE_URI)
     for name in names:
         if name.startswith(prefix):
             with suppress(ValueError):  # A role of a later version.
                 yield Grant.parse(unquote(name.removeprefix(prefix)))
 
 
-TOKEN_PREFIX: Final = "primacy_"  # noqa: S105  # It is no secret.
+TOKEN_PREFIX: Final = "primacy_"  # noqa: S105  It is no secret.
 """How each token of `primacy token create` begins."""
-
-
-@dataclass
-class TokenRefused(DomainError):
-    """The bearer token is unknown or has expired."""
-
-    def __str__(self) -> str:
-        return "the bearer token is not known, was revoked or has expired: `primacy token create` makes a new one"
-
-
-@dataclass(frozen=True, slots=True)
-class Token:
-    """The stored part of a bearer token: its hash in hexadecimal digits, and when it ends (None = never)."""
-
-    sha256: str
-    expires: datetime | None = None
-
-    @classmethod
-    def of(cls, secret: str, expires: datetime | None = None) -> Self:
-        """Return the stored part of a secret. Secrets are random, so no salt is needed."""
-        return cls(hashlib.sha256(secret.encode()).hexdigest(), expires)
-
-    @classmethod
-    def parse(cls, value: Any) -> Self:
-        """Return the token in a roles file; raise `ValueError` without a hash, or if the expiry has no time zone."""
-        if not isinstance(value, dict) or not _SHA256.fullmatch(str(value.get("sha256"))) or value.keys() - _OF_TOKEN:
-            raise ValueError('a token is {"sha256": 64 digits, "expires": "2030-01-31T00:00:00Z"}')
-        expires = datetime.fromisoformat(str(value["expires"])) if "expires" in value else None
-        if expires is not None and expires.tzinfo is None:
-            raise ValueError(f"{value['expires']} has no time zone")
-        return cls(value["sha256"], expires)
-
-    def as_json(self) -> dict[str, str]:
-        """Return the token in the form of the roles file."""
-        end = {} if self.expires is None else {"expires": self.expires.astimezone(UTC).isoformat(timespec="seconds")}
-        return {"sha256": self.sha256, **end}
-
-
-@dataclass(frozen=True, slots=True)
-class Roles:
-    """Roles of callers: for each grant, patterns on their names; and bearer tokens, by name."""
-
-    grants: Mapping[Grant, tuple[str, ...]] = field(default_factory=dict)
-    tokens: Mapping[str, Token] = field(default_factory=dict)
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Return the roles in a JSON object: `{"node": ["node1"], "admin": ["ann"], "operator@shop*": ["unix:bob"]}`.
-
-        Raises:
-            ValueError: The text has another form; the message describes the problem.
-        """
-        content = json.loads(text)
-        if not isinstance(content, dict):
-            raise ValueError("is not a JSON object with lists of names by role")
-        tokens = content.pop(_TOKENS, {})
-        if not isinstance(tokens, dict):
-            raise ValueError(f"{_TOKENS}: is not an object with tokens by name")
-        for name, names in content.items():
-            if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-                raise ValueError(f"{name}: is not a list of names")
-        return cls(
-            {Grant.parse(name): tuple(names) for name, names in content.items()},
-            {name: Token.parse(token) for name, token in tokens.items()},
-        )
-
-    def as_text(self) -> str:
-        """Return the content of a roles file."""
-        content: dict[str, Any] = {str(grant): list(names) for grant, names in sorted(self.grants.items()) if names}
-        if self.tokens:
-            content[_TOKENS] = {name: token.as_json() for name, token in self.tokens.items()}
-        return json.dumps(content, indent=2) + "\n"
-
-    def granting(self, name: str, grant: Grant | None) -> Roles:
-        """Return these roles, with exactly one grant for a name; None and `viewer` need no entry."""
-        held = {
-            granted: tuple(one for one in names if typed(one) != typed(name)) for granted, names in self.grants.items()
-        }
-        if grant is not None and grant.role is not Role.VIEWER:
-            held[grant] = tuple(sorted((*held.get(grant, ()), name)))
-        return Roles(held, self.tokens)
-
-    def role_of(self, names: Iterable[str]) -> Role:
-        """Return the highest role that a caller with these names, each with its kind, has for all clusters."""
-        known = tuple(names)
-        held = {grant.role for grant in self._held(known) if not grant.clusters}
-        if Role.REVOKED in held:
-            return Role.REVOKED
-        # The certificate of an agent has the names of its host, which the file may list for a node there.
-        return Role.AGENT if Grant(Role.AGENT) in _carried(known) else max(held, default=Role.VIEWER)
-
-    def clusters_of(self, names: Iterable[str]) -> tuple[str, ...]:
-        """Return patterns on the aliases of clusters that a caller with these names may change."""
-        return tuple(grant.clusters for grant in self._held(names) if grant.clusters)
-
-    def _held(self, names: Iterable[str]) -> list[Grant]:
-        known = tuple(names)
-        listed = (
-            grant
-            for grant, patterns in self.grants.items()
-            if any(fnmatchcase(name, typed(pattern)) for pattern in patterns for name in known)
-        )
-        return [*listed, *_carried(known)]
-
-    def holder_of(self, secret: str, now: datetime) -> str:
-        """Return the name of a bearer token, `token:ci`; raise `TokenRefused` if it is unknown or has expired."""
-        offered = Token.of(secret).sha256
-        for name, token in self.tokens.items():
-            if hmac.compare_digest(token.sha256, offered) and (token.expires is None or now < token.expires):
-                return f"token:{name}"
-        raise TokenRefused

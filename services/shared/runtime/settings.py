@@ -11,14 +11,13 @@ from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Self, TypeVar
 
-from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, field_validator, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
 
 from services.shared.runtime.configuration import Internal, InvalidSettings, read_settings
 from services.shared.runtime.logs import start_logging
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.process import raise_file_limit
-from services.shared.runtime.roles import Roles
 from services.shared.runtime.values import (
     EXIT_CONFIG,
     is_loopback,
@@ -180,8 +179,8 @@ class ServiceSettings(BaseSettings):
     """Private key of the certificate, PEM."""
     tls_ca_file: Path | None = None
     """CA certificates that must have signed the certificates of peers and clients, PEM."""
-    roles_file: Path | None = None
-    """JSON file with the roles of callers, needed with TLS: `docs/how-to/security.md`. None: no caller has one."""
+    tls_node_names: tuple[str, ...] = ()
+    """For a PKI that cannot put a role into certificates: the names, or patterns, of those that belong to nodes."""
     audit_log: AuditTarget = ""
     """File that gets a line for each call that changes something; `syslog` or `syslog:HOST:PORT` = syslog. Empty: none.
     Every call is in the log of the service and in the group's audit log as well."""
@@ -228,18 +227,6 @@ class ServiceSettings(BaseSettings):
                 raise ValueError(f"cannot read {path}")
         return self
 
-    @field_validator("roles_file")
-    @classmethod
-    def _file_has_roles(cls, path: Path | None) -> Path | None:
-        if path is not None:
-            try:
-                Roles.parse(path.read_text(encoding="utf-8"))
-            except OSError as error:
-                raise ValueError(f"cannot read {path}: {error.strerror}") from None
-            except ValueError as error:
-                raise ValueError(f"{path}: {error}") from None
-        return path
-
     @property
     def local_address(self) -> NodeAddress:
         """Where programs on this host reach the services; it needs neither DNS nor the network."""
@@ -264,11 +251,6 @@ class ServiceSettings(BaseSettings):
 
     def listener_problem(self, host_port: str) -> str:
         """Return why nothing may be served at an address with these settings; empty = it may."""
-        if self.tls_enabled and self.roles_file is None:
-            return (
-                "with TLS roles_file is needed; `primacy init` and `primacy certs` make one. It contains {} if the "
-                'certificates carry their roles, else lists such as {"node": ["node1", "node2"], "admin": ["ann"]}'
-            )
         if not self.tls_enabled and not is_loopback(host_port) and not self.allow_plaintext:
             return (
                 f"{host_port} is reachable from other machines: set tls.cert_file, tls.key_file and tls.ca_file, "

@@ -13,6 +13,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
+JOINED_FILE: Final = "tls/joined.binpb"
+"""In the data directory of a node that has joined: the `TrustState` of that moment. It applies until the node's log has
+reached it, because an empty log, and the past that it replays, would admit nodes that were removed."""
 EXIT_CONFIG: Final = 78
 """Exit code of a process with invalid settings (sysexits.h, EX_CONFIG)."""
 ALL_SERVICES: Final = "PRIMACY_ALL_"

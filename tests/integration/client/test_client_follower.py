@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import signal
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import grpc
 import pytest
 from primacy.client import NoPrimary, Primary, PrimaryFollower, Tls
 from primacy.consensus.v1 import state_pb2
+from primacy.consensus.v1.access_pb2 import SetBearerTokenRequest
+from primacy.consensus.v1.access_pb2_grpc import AccessServiceStub
 
-from services.shared.runtime.roles import Token
+from services.shared.runtime.trust import token_digest
 from tests.integration.client.scripted_primary import ScriptedPrimaryService
 from tests.integration.consensus.test_consensus_tls import equip
 from tests.support.certificates import Authority
@@ -90,8 +90,6 @@ async def test_follows_despite_a_frozen_node_and_keeps_the_primary_without_any_n
 
 async def test_tls_and_tokens(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
-    tokens = {"shop": Token.of("s3cret", datetime.now(UTC) + timedelta(days=1)).as_json()}
-    authority.roles_file.write_text(json.dumps({"node": ["node1"], "tokens": tokens}), encoding="utf-8")
     own, foreign = authority.issue("shop"), Authority(tmp_path / "foreign").issue("shop")
     tls = Tls(own.ca, own.cert, own.key)
     async with consensus_group(tmp_path, 1) as group:
@@ -99,6 +97,8 @@ async def test_tls_and_tokens(tmp_path: Path) -> None:
         equip(member, authority.issue(member.name))
         await group.start()
         await publish(group, "db1:3306", epoch=1)
+        token = SetBearerTokenRequest(holder="shop", role="viewer", digest=token_digest("s3cret"))
+        await AccessServiceStub(member.channel).SetBearerToken(token, timeout=30)
         nodes = [member.api_endpoint]
         with PrimaryFollower("shop", nodes, tls=tls, token="s3cret") as follower:
             await follows(follower, "db1:3306")

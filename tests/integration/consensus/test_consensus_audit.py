@@ -17,13 +17,12 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 
 from services.shared.runtime.nodes import NodeAddress, Service
-from tests.integration.consensus.test_consensus_tls import equip
+from tests.integration.consensus.test_consensus_tls import accepts_callers, equip
 from tests.support.certificates import Authority, Certificate
 from tests.support.command_line import primacy
 from tests.support.consensus_group import MemberProcess, consensus_group
 from tests.support.eventually import eventually
 
-ROLES = {"node": ["node?"], "admin": ["ann"], "operator": ["bob"]}
 HOSTILE = "\u202e\"'\\" * 200
 
 
@@ -52,8 +51,7 @@ def downtime(reason: str) -> pb.BeginDowntimeRequest:
 
 async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
-    authority.roles_file.write_text(json.dumps(ROLES), encoding="utf-8")
-    ann, bob = authority.issue("ann"), authority.issue("bob")
+    ann, bob = authority.issue("ann", "admin"), authority.issue("bob", "operator")
     extra = {"audit_log": str(tmp_path / "audit.log")}
     async with consensus_group(tmp_path, extra=extra) as group:
         for member in group.members:
@@ -61,6 +59,8 @@ async def test_changes_of_two_people_are_listed_after_the_leader_was_killed(tmp_
             member.start()
         leader = await group.leader(within=20)
         follower, other = group.others(leader)
+        for member in group.members:
+            await accepts_callers(member)
         async with registry_for(ann, follower) as registry:
             await registry.SetSetting(switch("off"), timeout=5)
         async with registry_for(bob, leader) as registry:

@@ -11,7 +11,7 @@ import grpc
 import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
-from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc
+from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc, state_pb2, state_pb2_grpc
 
 from tests.support.certificates import Authority, Certificate
 from tests.support.consensus_group import Group, MemberProcess, consensus_group
@@ -32,12 +32,20 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def equip(member: MemberProcess, certificate: Certificate) -> None:
-    member.environment["PRIMACY_CONSENSUS_ROLES_FILE"] = str(certificate.ca.with_name("roles.json"))
     for setting, path in (("CERT", certificate.cert), ("KEY", certificate.key), ("CA", certificate.ca)):
         member.environment[f"PRIMACY_CONSENSUS_TLS_{setting}_FILE"] = str(path)
     member.credentials = grpc.ssl_channel_credentials(
         certificate.ca.read_bytes(), certificate.key.read_bytes(), certificate.cert.read_bytes()
     )
+
+
+async def accepts_callers(member: MemberProcess) -> None:
+    """Wait until a member has caught up with a leader: before that, it accepts only its own certificate."""
+    stream = state_pb2_grpc.StateServiceStub(member.channel).WatchTrust(state_pb2.WatchTrustRequest(), timeout=30)
+    async for message in stream:
+        if message.current:
+            break
+    stream.cancel()
 
 
 async def two_are_heard(leader: MemberProcess) -> None:
@@ -97,11 +105,11 @@ async def test_members_with_their_own_certificates_form_a_group_that_no_other_ca
         raft_pb2.AppendRequest(heartbeat=raft_pb2.Heartbeat(term=1 << 63, promise_ns=1 << 62)),
     )
     with pytest.raises(grpc.aio.AioRpcError, match="this is group ") as refused:
-        await append(leader, authority.issue("client"), "?")
+        await append(leader, authority.issue("client", "node"), "?")
     group_id = str(refused.value.details()).split()[3].rstrip(",")
     for member in group.members:
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await append(member, authority.issue("client"), group_id, raft_pb2.AppendRequest(heartbeat=beyond))
+            await append(member, authority.issue("client", "node"), group_id, raft_pb2.AppendRequest(heartbeat=beyond))
         assert "does not belong to a known member" in str(refused.value.details())
         # The certificate of a member opens the port, and still no message ends a process.
         await append(member, authority.issue("node1"), group_id, *attack)
@@ -112,7 +120,6 @@ async def test_members_with_their_own_certificates_form_a_group_that_no_other_ca
 async def test_member_with_an_expired_certificate_stays_outside_and_a_viewer_changes_nothing(
     group: Group, authority: Authority
 ) -> None:
-    authority.roles_file.write_text('{"node": ["node?"]}', encoding="utf-8")
     expired = group.member(3)
     for member in group.others(expired):
         equip(member, authority.issue(member.name))
@@ -123,6 +130,7 @@ async def test_member_with_an_expired_certificate_stays_outside_and_a_viewer_cha
     await two_are_heard(leader)
     assert "became_leader" not in expired.output
 
+    await accepts_callers(leader)
     viewer = authority.issue("reader")
     credentials = grpc.ssl_channel_credentials(
         viewer.ca.read_bytes(), viewer.key.read_bytes(), viewer.cert.read_bytes()

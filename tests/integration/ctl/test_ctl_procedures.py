@@ -15,9 +15,12 @@ import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import grpc
+import pymysql
 import pytest
 
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
@@ -27,6 +30,7 @@ from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.lab import Flavor, Fleet, Lab, LabInstance
 from tests.support.lab.haproxy import HaProxy, RoutedWriter
 from tests.support.lab.ports import ports_in_a_row
+from tests.support.thief import Thief
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -145,8 +149,8 @@ async def installed(fleet: Fleet, hosts: Hosts, *names: str) -> AsyncIterator[tu
     await operator.eventually(first, "primacy policy set shop --failure-timeout 1m --reason test")
 
     directory, port = first.directory.parent, ports_in_a_row(3)
-    (directory / "haproxy.pem").write_bytes(first.keys.certificate.read_bytes() + first.keys.key.read_bytes())
-    shutil.copy(first.keys.authority, directory / "ca.pem")
+    user = await first.login(directory, "haproxy")
+    (directory / "haproxy.pem").write_bytes(user.cert.read_bytes() + user.key.read_bytes())
     tls = f" ssl verify required ca-file {directory}/ca.pem crt {directory}/haproxy.pem"
     gateways = Gateways(tuple(node.address.endpoint(Service.GATEWAY) for node in nodes), port + 2, tls)
     cluster = RoutedCluster("shop", tuple((server.host, server.port) for server in fleet))
@@ -174,7 +178,7 @@ async def rotate_passwords(operator: Operator, flavor: Flavor) -> None:
 
 
 async def replace_node(operator: Operator, hosts: Hosts) -> None:
-    invite, join = blocks("replace-node.md")
+    invite, join, *_ = blocks("replace-node.md")
     lost = operator.nodes.pop(1)
     lost.kill()
     (token,) = re.findall(r"primacy_join_[\w-]+", await operator.eventually(operator.nodes[0], invite))
@@ -247,3 +251,42 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
         assert failover.code in (0, 5), failover
         await application.reaches(fleet["r1"])
         assert f"shop_primary/{fleet['p'].endpoint} is going DOWN" in application.proxy.log, "`undisturbed` reads this"
+
+
+@pytest.mark.mysql
+async def test_copy_of_a_removed_node_opens_no_port(lab: Lab, hosts: Hosts, tmp_path: Path) -> None:
+    """The first node is stolen: it has the key of the root, and has admitted the other nodes and HAProxy."""
+    fleet = await lab.deploy("p -> r1")
+    invite, _, remove, review = blocks("replace-node.md")
+    async with installed(fleet, hosts, "db-b", "db-a", "db-c") as (operator, application):
+        stolen = operator.nodes.pop(0)
+        node = operator.nodes[0]
+        async with application.undisturbed(fleet["p"]):
+            stolen.kill()
+            thief = Thief(stolen, tmp_path / "copy", pretends="db-a")
+            await eventually(lambda: thief.invite(node), within=WITHIN_S, retry_on=grpc.aio.AioRpcError)
+            async with thief.watching(node) as stream_ended:
+                await operator.eventually(node, remove)
+                assert await asyncio.wait_for(stream_ended, WITHIN_S) == "CERTIFICATE_REFUSED"
+            await rotate_passwords(operator, Flavor.MYSQL)
+            (token,) = re.findall(r"primacy_join_[\w-]+", await operator.shell(node, invite))
+            assert await thief.redeem_with_stolen_key(node, token) == "this key was revoked, or has another certificate"
+            operator.nodes.append(hosts.new("db-b"))
+            assert await operator.nodes[-1].join(node, token) == ["db-a", "db-b", "db-c"]
+            assert "the node was removed" in await operator.shell(node, review)
+
+            for target in operator.nodes:
+                await eventually(partial(thief.is_refused_everywhere, target), within=WITHIN_S)
+            with pytest.raises(pymysql.OperationalError, match="Access denied"):
+                pymysql.connect(host=fleet["p"].host, port=fleet["p"].port, user="primacy", password=thief.password)
+
+            async def blamed() -> set[str]:
+                records = (await node.json("audit", "--method", "SetSetting"))["records"]
+                return {record["caller"] for record in records}
+
+            assert await eventually(blamed, within=WITHIN_S) == {"refused:127.0.0.1"}
+
+        # The copy runs, and still takes itself for a member.
+        stolen.start()
+        await eventually(lambda: "was not signed by a member" in stolen.logs(), within=WITHIN_S, message=stolen.logs)
+        assert (await stolen.run("invite", "--timeout", "2s")).code != 0

@@ -10,7 +10,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
-from datetime import timedelta
+from datetime import datetime, timedelta
 from http.client import HTTPSConnection
 from pathlib import Path
 
@@ -23,7 +23,15 @@ from services.agent.settings import FILE_VARIABLE, read_settings
 from services.ctl.certificates import Authority
 from services.ctl.enrollment import enroll, signing_request
 from services.ctl.failure import CtlError
-from services.shared.runtime.certificates import AGENT_LIFETIME, NODE_LIFETIME, PrivateKey, names_in, new_key, read_key
+from services.shared.runtime.certificates import (
+    AGENT_LIFETIME,
+    NODE_LIFETIME,
+    PrivateKey,
+    key_id,
+    names_in,
+    new_key,
+    read_key,
+)
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
 from services.shared.runtime.nodes import NodeAddress, Service
@@ -50,6 +58,19 @@ async def refusal(host: Host, *arguments: str) -> str:
     done = await host.run(*arguments)
     assert done.code in (1, 2, 3), done
     return done.err
+
+
+def variables_of(node: Host, certificate: Path, key: Path, authority: Path) -> dict[str, str]:
+    """Return the environment of a client that calls only this node."""
+    files = {"CERT": certificate, "KEY": key, "CA": authority}
+    return {"PRIMACY_NODES": str(node.address), **{f"PRIMACY_CTL_TLS_{kind}_FILE": str(files[kind]) for kind in files}}
+
+
+async def exits_with(code: int, command: str, variables: dict[str, str], message: str = "") -> bool:
+    done = await primacy(*command.split(), environment=variables)
+    assert done.code == code, done
+    assert message in done.err
+    return True
 
 
 def verify_strictly(authority: Path, certificate: Path, purpose: str) -> bool:
@@ -115,7 +136,7 @@ async def test_token_admits_one_key_until_it_expires(hosts: Hosts) -> None:
     host, key = hosts.new("db-a"), new_key()
     token, _ = await host.init()
     enrollment = await redeem(host, token, key)
-    assert enrollment.files.keys() == {"roles.json", "password", "reader_password"}
+    assert enrollment.files.keys() == {"password", "reader_password"}
     assert b"PRIVATE" not in msgspec.msgpack.encode(enrollment)
     assert (await redeem(host, token, key)).files == enrollment.files, "an interrupted client repeats its request"
     with pytest.raises(CtlError, match="already used"):
@@ -146,7 +167,9 @@ async def test_token_admits_one_key_until_it_expires(hosts: Hosts) -> None:
         return False
 
     await eventually(has_expired, within=60)
-    assert "CreateJoinToken" in (await host.run("audit")).out
+    records = (await host.json("audit", "--method", "RedeemJoinToken", key_id(key.public_key())))["records"]
+    assert "127.0.0.1:" in json.loads(records[0]["arguments"])["client_address"]
+    assert "CreateJoinToken" in (await host.run("audit", "--limit", "1000")).out
 
     host.kill()
     host.start()
@@ -172,8 +195,7 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
     assert "cert:ann" in (await primacy("audit", environment=variables)).out
     assert verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslclient")
     assert not verify_strictly(laptop / "ca.pem", laptop / "user.pem", "sslserver")
-    as_node = {**variables, "PRIMACY_CTL_ROLES_FILE": str(host.config_file.with_name("roles.json"))}
-    assert "needs the role node" in (await primacy("invite", environment=as_node)).err
+    assert "needs the role node" in (await primacy("invite", environment=variables)).err
 
     # The group's record decides what a token gives, not its prefix.
     disguised = (await host.invite("--user", "eve")).replace("primacy_login_", "primacy_join_")
@@ -184,13 +206,8 @@ async def test_user_gets_the_invited_role_and_nothing_more(hosts: Hosts, tmp_pat
 
     assert "name of a node" in await refusal(host, "invite", "--user", "db-a")
     assert "cannot be a name" in await refusal(host, "invite", "--user", "primacy:role:node")
-    await host.json("certs", "revoke", "ann")
-    assert "lists ann as revoked" in await refusal(host, "invite", "--user", "ann")
-
-    async def is_revoked() -> bool:
-        return "has revoked" in (await primacy("audit", environment=variables)).err
-
-    await eventually(is_revoked, within=60)
+    assert "belongs to a member" in await refusal(host, "certs", "revoke", "db-a")
+    await exits_with(2, "role set ann node", variables, "not a role of a person")
 
 
 async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed(hosts: Hosts, tmp_path: Path) -> None:
@@ -218,6 +235,15 @@ async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed
         agent.wait(30)
     renewed = x509.load_pem_x509_certificate((directory / "agent.pem").read_bytes())
     assert (names_in(renewed), renewed.public_key()) == (("mysql1", "10.0.0.5", "primacy:role:agent"), key)
+    listed = {entry["role"]: entry for entry in (await host.json("certs", "list"))["certificates"]}
+    assert datetime.fromisoformat(listed["agent"]["expire_time"]) == renewed.not_valid_after_utc
+
+    # A host whose certificate was revoked keeps its name, and gets a new key.
+    await host.json("certs", "revoke", "mysql1")
+    again = ("agent", "join", str(host.address), "--token", await host.invite("--agent", "mysql1,10.0.0.5"))
+    assert (await primacy(*again, "--data-dir", str(directory), environment=variables)).code == 0
+    assert read_key(directory / "agent.key").public_key() != key
+    await exits_with(1, "audit", {**as_agent, "PRIMACY_NODES": str(host.address)}, "has agent")
 
 
 @pytest.mark.parametrize("offered", ["own", "genuine", "both", "hidden"])
@@ -331,16 +357,27 @@ async def test_certificate_is_renewed_and_used_without_a_restart(hosts: Hosts) -
 async def test_nodes_with_another_pki_keep_their_certificates(hosts: Hosts, tmp_path: Path) -> None:
     authority, (first, second) = Authority.create(tmp_path / "pki"), map(hosts.new, ("db-a", "db-b"))
 
-    def configure(host: Host) -> None:
+    def configure(host: Host, more: str = "") -> None:
         files = authority.issue(host.name, (host.name, "127.0.0.1"), timedelta(days=30))
-        host.configure(f'tls = {{ cert_file = "{files.cert}", key_file = "{files.key}", ca_file = "{files.ca}" }}\n')
+        paths = f'cert_file = "{files.cert}", key_file = "{files.key}", ca_file = "{files.ca}"'
+        host.configure(f"tls = {{ {paths}{more} }}\n")
 
     configure(first)
     assert "does not have the role node" in await refusal(first, "init", "--seed", "127.0.0.1:1", *first.options)
-    first.config_file.with_name("roles.json").write_text('{"node": ["db-*"]}')
+    configure(first, ', node_names = ["db-*"]')
     token, _ = await first.init()
     assert "another PKI" in await refusal(second, "join", str(first.address), "--token", token, *second.options)
     assert "another PKI" in await refusal(first, "invite", "--user", "ann")
     configure(second)
     assert await second.join(first, token) == ["db-a", "db-b"]
     assert not [file for host in hosts.all for file in host.directory.rglob("*.pem")]
+
+    ann = authority.issue("ann", (), timedelta(days=1))
+    as_ann = variables_of(second, ann.cert, ann.key, ann.ca)
+    await eventually(lambda: exits_with(0, "audit", as_ann), within=60)
+    await exits_with(1, "token revoke ci", as_ann, "needs the role admin")
+    await first.json("role", "set", "ann", "admin")
+    await eventually(lambda: exits_with(0, "token create ci", as_ann), within=60)
+    assert "give its PEM file" in await refusal(first, "certs", "revoke", "ann")
+    await first.json("certs", "revoke", str(ann.cert))
+    await eventually(lambda: exits_with(1, "audit", as_ann, "was revoked"), within=60)

@@ -13,10 +13,9 @@ from playwright.async_api import Browser, Page, expect
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
-from services.shared.runtime.roles import Grant, Role, Roles, Token
 from services.shared.topology.convert import key_from_proto
 from tests.support.browser import chromium
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.lab.ports import ports_in_a_row
 from tests.support.scripted_node import ScriptedNode, cluster_named
 
@@ -104,12 +103,9 @@ async def test_page_goes_on_at_another_host_when_its_own_dies(page: Page) -> Non
 async def test_token_signs_in_over_tls(browser: Browser, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     node = authority.issue("node1")
-    roles = Roles(
-        {Grant(Role.NODE): ("node1",), Grant(Role.VIEWER): ("token:ann",)}, {"ann": Token.of("secret-of-ann")}
-    )
-    authority.roles_file.write_text(roles.as_text(), encoding="utf-8")
+    trust = trust_state({}, bearer_token("ann", "viewer", "secret-of-ann"))
     files = {"tls_cert_file": node.cert, "tls_key_file": node.key, "tls_ca_file": node.ca}
-    async with ScriptedNode(cluster_named("shop", 2)).behind_gateway(**files, roles_file=authority.roles_file) as port:
+    async with ScriptedNode(cluster_named("shop", 2)).behind_gateway(trust, **files) as port:
         page = await browser.new_page(ignore_https_errors=True)
         await page.goto(f"https://127.0.0.1:{port}/")
         for token in ("wrong", "secret-of-ann"):

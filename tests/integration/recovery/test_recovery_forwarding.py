@@ -51,12 +51,7 @@ async def served(settings: ServiceSettings) -> AsyncIterator[Served]:
 
 
 def with_certificate(certificate: Certificate) -> ServiceSettings:
-    return ServiceSettings(
-        tls_cert_file=certificate.cert,
-        tls_key_file=certificate.key,
-        tls_ca_file=certificate.ca,
-        roles_file=certificate.ca.with_name("roles.json"),
-    )
+    return ServiceSettings(tls_cert_file=certificate.cert, tls_key_file=certificate.key, tls_ca_file=certificate.ca)
 
 
 def follow(follower: Served, leader: Served) -> None:

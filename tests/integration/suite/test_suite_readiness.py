@@ -137,7 +137,6 @@ async def test_certificate_that_expires_tomorrow_is_not_healthy(lab: Lab, tmp_pa
         "tls_cert_file": issued.cert,
         "tls_key_file": issued.key,
         "tls_ca_file": issued.ca,
-        "roles_file": authority.roles_file,
     }
     settings = {f"PRIMACY_ALL_{name.upper()}": str(file) for name, file in files.items()}
     async with (

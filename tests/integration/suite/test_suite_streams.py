@@ -15,6 +15,7 @@ import grpc
 import pytest
 from primacy.consensus.v1 import primary_pb2, registry_pb2
 
+from services.consensus.core.state.registry import TRUST_KINDS
 from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
 from services.gateway.rpc import public_methods
@@ -128,7 +129,7 @@ async def _registry(node: SuiteNode, messages: list[Any]) -> None:
             is_state = changed.HasField("durability_state")
             items = [*(item for item in items if not (is_state and item.HasField("durability_state"))), changed]
         items = [item for item in items if item not in message.removed]
-    for kind in sorted({*registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name} - {"join_token"}):  # These have no list.
+    for kind in sorted({*registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name} - TRUST_KINDS):
         plural = f"{kind}s".replace("cys", "cies")
         listed = await _call(node, f"List{plural.title().replace('_', '')}")
         _assert_same((getattr(item, kind) for item in items if item.HasField(kind)), getattr(listed, plural))
@@ -164,7 +165,7 @@ async def _recorded(node: SuiteNode) -> AsyncIterator[dict[str, list[Any]]]:
 
 def test_no_stream_is_left_out() -> None:
     names = {path.rpartition("/")[2] for path in REQUIRED if path.startswith("/primacy.") and "/Watch" in path}
-    assert names - {"WatchHealth", "WatchPrimary", "WatchRecovery"} == set(_COMPARISONS)
+    assert names - {"WatchHealth", "WatchPrimary", "WatchRecovery", "WatchTrust"} == set(_COMPARISONS)
 
 
 async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> None:

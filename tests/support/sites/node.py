@@ -202,7 +202,6 @@ def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) 
         node = "{site}"
         address = "{node_address(site)}"
         metrics = true
-        roles_file = "roles.json"
         tls = {{ cert_file = "{site}.pem", key_file = "{site}.key", ca_file = "ca.pem" }}
         [mysql]
         user = "{credentials.management.user}"

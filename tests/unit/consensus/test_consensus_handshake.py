@@ -15,6 +15,7 @@ from services.consensus.transport.handshake import Handshake, KnownGroup, Member
 MYSELF = pb.Hello(member_id=1, incarnation="i1", raft_endpoint="n1:14055", group_version_min=1, group_version_max=2)
 GROUP = configuration_of((RaftMember(1, name="node1"), RaftMember(2, "i2", name="node2"), RaftMember(3, name="node3")))
 VIEW = KnownGroup(4, GROUP, 7, GROUP, 7)
+LED = replace(VIEW, leader=2)
 
 
 def greeting_of(view: KnownGroup, group_id: str = "g") -> tuple[Handshake, list[str]]:
@@ -79,7 +80,7 @@ def test_own_hello_says_what_this_member_is() -> None:
     ],
 )
 def test_stranger_is_refused_with_a_reason(change: dict[str, Any], names: frozenset[str] | None, says: str) -> None:
-    handshake, _ = greeting_of(VIEW)
+    handshake, _ = greeting_of(LED)
     with pytest.raises(PeerRefused, match=says):
         handshake.check(hello(**change), names)
     assert handshake.introductions == {}
@@ -160,21 +161,28 @@ def test_member_let_in_before_is_refused_once_removed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("view", "peer_names", "certified", "let_in"),
+    ("view", "name", "let_in"),
     [
-        pytest.param(VIEW, (), {"node3"}, True, id="member-under-a-new-id"),
-        pytest.param(VIEW, ("*.new",), {"node4.new"}, True, id="listed"),
-        pytest.param(VIEW, (), {"node4", "primacy:role:node"}, True, id="issued-for-a-node"),
-        pytest.param(VIEW, ("*.new",), {"client"}, False, id="not-listed"),
-        pytest.param(KnownGroup(), (), {"node4"}, True, id="blank-member-that-lists-nothing"),
-        pytest.param(KnownGroup(), ("node?",), {"node4"}, True, id="blank-member-and-listed"),
-        pytest.param(KnownGroup(), ("node?",), {"client"}, False, id="blank-member-and-not-listed"),
+        pytest.param(LED, "node3", True, id="member-under-a-new-id"),
+        pytest.param(LED, "node4", False, id="stranger-while-a-member-leads"),
+        pytest.param(VIEW, "node4", True, id="stranger-while-no-member-leads"),
+        pytest.param(replace(VIEW, leader=9), "node4", True, id="stranger-that-leads"),
+        pytest.param(KnownGroup(), "node4", True, id="blank-member"),
     ],
 )
-def test_leader_that_is_not_known_yet_needs_a_certificate_that_is(
-    view: KnownGroup, peer_names: tuple[str, ...], certified: set[str], let_in: bool
+def test_node_that_is_not_known_is_accepted_only_without_a_known_leader(
+    view: KnownGroup, name: str, let_in: bool
 ) -> None:
-    handshake = Handshake(MYSELF, "g", lambda: view, lambda _: None, peer_names)
-    with nullcontext() if let_in else pytest.raises(PeerRefused, match="PEER_NAMES"):
-        handshake.check(hello(member_id=9, configuration_index=99), frozenset(certified))
+    handshake = Handshake(MYSELF, "g", lambda: view, lambda _: None)
+    with nullcontext() if let_in else pytest.raises(PeerRefused, match="known member"):
+        handshake.check(hello(member_id=9, configuration_index=99), frozenset({name, "primacy:role:node"}))
     assert (9 in handshake.introductions) is let_in
+
+
+def test_stream_of_a_stranger_ends_once_a_member_leads() -> None:
+    views, names = [VIEW], frozenset({"node4"})
+    handshake = Handshake(MYSELF, "g", lambda: views[-1], lambda _: None)
+    caller = handshake.check(hello(member_id=9, configuration_index=99), names)
+    views.append(LED)
+    with pytest.raises(PeerRefused, match="known member"):
+        handshake.recheck(caller, names)

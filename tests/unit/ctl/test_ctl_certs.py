@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import ssl
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -15,15 +14,20 @@ from typer.testing import CliRunner
 
 from services.ctl.app import app
 from services.ctl.failure import CtlError
-from services.shared.runtime.roles import Role, Roles, TokenRefused
+from services.shared.runtime.certificates import names_in
+from services.shared.runtime.roles import ROLE_URI
 
 
-def run(directory: Path, *arguments: str, command: str = "certs") -> dict[str, str]:
-    result = CliRunner().invoke(app, [command, *arguments, "--directory", str(directory), "--output", "json"])
+def run(directory: Path, *arguments: str) -> dict[str, str]:
+    result = CliRunner().invoke(app, ["certs", *arguments, "--directory", str(directory), "--output", "json"])
     if result.exception is not None:
         raise result.exception
     answer: dict[str, str] = json.loads(result.output)
     return answer
+
+
+def role_in(file: Path) -> str:
+    return names_in(x509.load_pem_x509_certificate(file.read_bytes()))[-1].removeprefix(ROLE_URI)
 
 
 async def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
@@ -51,15 +55,14 @@ async def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
 
 def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
     directory = tmp_path / "certs"
-    roles_file = Path(run(directory, "init")["roles_file"])
+    run(directory, "init")
     run(directory, "node", "node1", "--host", "db1.example")
     made = run(directory, "user", "ann", "--role", "admin")
     run(directory, "user", "bob")
     assert made["role"] == "admin"
     for key in directory.glob("*.key"):
         assert key.stat().st_mode & 0o077 == 0, key
-    roles = Roles.parse(roles_file.read_text(encoding="utf-8"))
-    assert [roles.role_of([f"cert:{name}"]) for name in ("node1", "ann", "bob")] == [Role.NODE, Role.ADMIN, Role.VIEWER]
+    assert [role_in(directory / f"{name}.pem") for name in ("node1", "ann", "bob")] == ["node", "admin", "viewer"]
 
     serving = []
     for name in ("node1", "ann", "bob"):
@@ -71,7 +74,7 @@ def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
     before = Path(made["cert_file"]).read_bytes()
     run(directory, "user", "ann", "--role", "operator")
     assert Path(made["cert_file"]).read_bytes() != before
-    assert Roles.parse(roles_file.read_text(encoding="utf-8")).role_of(["cert:ann"]) is Role.OPERATOR
+    assert role_in(directory / "ann.pem") == "operator"
 
 
 @pytest.mark.parametrize(
@@ -85,29 +88,6 @@ def test_certificates_are_private_and_have_their_roles(tmp_path: Path) -> None:
 def test_what_cannot_be_signed_is_refused(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
     with pytest.raises(CtlError, match=says):
         run(tmp_path, *arguments)
-
-
-def test_revoked_name_gets_no_certificate_that_would_revive_the_old_one(tmp_path: Path) -> None:
-    run(tmp_path, "init")
-    run(tmp_path, "user", "eve", "--role", "admin")
-    roles = Roles.parse(Path(run(tmp_path, "revoke", "eve")["roles_file"]).read_text(encoding="utf-8"))
-    assert roles.role_of(["cert:eve"]) is Role.REVOKED
-    with pytest.raises(CtlError, match="another name"):
-        run(tmp_path, "user", "eve")
-
-
-def test_token_is_shown_once_and_ends_when_it_is_revoked(tmp_path: Path) -> None:
-    made = run(tmp_path, "create", "ci", "--role", "operator@shop*", "--expires", "90d", command="token")
-    text = Path(made["roles_file"]).read_text(encoding="utf-8")
-    roles, now = Roles.parse(text), datetime.now(UTC)
-    assert made["token"] not in text
-    assert roles.holder_of(made["token"], now) == "token:ci"
-    assert (roles.role_of(["token:ci"]), roles.clusters_of(["token:ci"])) == (Role.VIEWER, ("shop*",))
-    with pytest.raises(TokenRefused):
-        roles.holder_of(made["token"], now + timedelta(days=91))
-    assert run(tmp_path, "list", command="token")["role"] == "operator@shop*"
-    run(tmp_path, "revoke", "ci", command="token")
-    assert json.loads(Path(made["roles_file"]).read_text(encoding="utf-8")) == {}
 
 
 def test_authority_is_never_replaced(tmp_path: Path) -> None:

@@ -11,9 +11,10 @@ import pytest
 
 from services.gateway.http import Receive, Response, Scope, Send
 from services.gateway.listener import CONNECTION, HttpListener
+from services.shared.runtime.certificates import key_id, read_key
 from services.shared.runtime.identification import service_user
 from services.shared.runtime.settings import ServiceSettings
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, trust_state
 from tests.support.eventually import eventually
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
@@ -26,7 +27,6 @@ async def test_new_connections_see_renewed_certificates_and_authorities(tmp_path
         "tls_cert_file": own.cert,
         "tls_key_file": own.key,
         "tls_ca_file": own.ca,
-        "roles_file": old.roles_file,
     }
     before, after = client_tls(old.issue("ann")), client_tls(new.issue("ann"))
     async with gateway(Discovery(), **files) as (port, _):  # type: ignore[abstract, arg-type]
@@ -66,3 +66,17 @@ async def test_responses_do_not_wait_for_acknowledgements() -> None:
     listener.stop()
     await serving
     assert options == [1]
+
+
+async def test_person_behind_a_proxy_ends_with_the_certificate_of_the_proxy(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    node, proxy, revoked = authority.issue("node1"), authority.issue("proxy"), authority.issue("proxy", beside="old")
+    files = {"tls_cert_file": node.cert, "tls_key_file": node.key, "tls_ca_file": node.ca}
+    trust = trust_state({"user:ann": "operator"})
+    trust.revoked_key_ids.append(key_id(read_key(revoked.key).public_key()))
+    async with gateway(Discovery(), None, ("cert:proxy", "cert:node1"), trust, **files) as (port, _):  # type: ignore[abstract]
+        statuses = [
+            (await fetch(port, f"{DISCOVERY}/ClearNames", {}, {"x-forwarded-user": user}, tls=client_tls(via))).status
+            for user, via in (("ann", proxy), ("ann", revoked), ("eve", proxy), ("eve", node))
+        ]
+    assert statuses == [200, 401, 403, 403]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
+import time
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,9 @@ import pytest
 from services.gateway import http
 from services.gateway.http import LONGEST_OF_VIEWER, Response, read_body
 from services.gateway.listener import HttpListener
+from services.gateway.wrong_tokens import BURST, INTERVAL_S
 from services.shared.runtime.settings import ServiceSettings
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
 
@@ -55,12 +57,10 @@ async def test_request_that_is_not_sent_in_time_ends_its_connection(sent: bytes,
 async def test_viewer_sends_short_requests_only_and_sees_no_internal_error(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     node, eve = authority.issue("node1"), authority.issue("eve")
-    authority.roles_file.write_text('{"node": ["node1"]}', encoding="utf-8")
     files = {
         "tls_cert_file": node.cert,
         "tls_key_file": node.key,
         "tls_ca_file": node.ca,
-        "roles_file": authority.roles_file,
     }
     async with gateway(Discovery(), **files) as (port, _):  # type: ignore[abstract, arg-type]
         tls, path = client_tls(eve), f"{DISCOVERY}/GetCluster"
@@ -87,3 +87,22 @@ async def test_long_response_waits_for_its_reader(monkeypatch: pytest.MonkeyPatc
     with pytest.raises(TimeoutError):
         await http.sliced(send)({"type": "http.response.body", "body": bytes(1 << 20)})
     assert sent == [http.SLICE] * 2
+
+
+async def test_wrong_tokens_are_limited_without_locking_known_ones_out(tmp_path: Path) -> None:
+    node = Authority(tmp_path).issue("node1")
+    files = {"tls_cert_file": node.cert, "tls_key_file": node.key, "tls_ca_file": node.ca}
+    trust = trust_state({}, *(bearer_token(name, "viewer", name) for name in ("first", "second")))
+    async with gateway(Discovery(), None, (), trust, **files) as (port, _):  # type: ignore[abstract]
+
+        async def status(token: str) -> int:
+            headers, tls = {"authorization": f"Bearer {token}"}, client_tls(node, shown=False)
+            return (await fetch(port, f"{DISCOVERY}/GetCluster", {"cluster": "shop"}, headers, tls=tls)).status
+
+        assert {await status("expired") for _ in range(5 * BURST)} == {401, 429}
+        assert await status("first") == 200, "a client that repeats one token does not block its neighbours"
+        started = time.monotonic()
+        guesses = [await status(f"guess{number}") for number in range(5 * BURST)]
+        assert set(guesses) == {401, 429}
+        assert guesses.count(401) <= BURST + (time.monotonic() - started) / INTERVAL_S
+        assert await status("first") == 200

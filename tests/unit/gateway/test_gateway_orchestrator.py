@@ -18,9 +18,9 @@ from services.gateway.orchestrator.api import acts
 from services.gateway.orchestrator.tree import table, tree
 from services.gateway.orchestrator.values import Inventory
 from services.shared.runtime.errors import ClusterUnknown
-from services.shared.runtime.roles import TOKEN_PREFIX, Grant, Role, Roles, Token
+from services.shared.runtime.roles import TOKEN_PREFIX
 from services.shared.topology.convert import key_from_proto
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.http import client_tls, fetch
 from tests.support.scripted_node import ScriptedNode, cluster_named
 from tests.unit.gateway.test_gateway_rpc import Discovery, gateway
@@ -124,12 +124,10 @@ async def test_lists_omit_servers_that_cannot_serve_their_purpose() -> None:
 async def test_client_signs_in_with_a_token_and_fails_when_it_is_refused(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     node, operator, viewer = authority.issue("node1"), f"{TOKEN_PREFIX}operator", f"{TOKEN_PREFIX}viewer"
-    roles = {Grant(Role.NODE): ("node1",), Grant(Role.OPERATOR): ("token:ci",), Grant(Role.VIEWER): ("token:web",)}
-    tokens = {"ci": Token.of(operator), "web": Token.of(viewer)}
-    authority.roles_file.write_text(Roles(roles, tokens).as_text(), encoding="utf-8")
+    trust = trust_state({}, bearer_token("ci", "operator", operator), bearer_token("web", "viewer", viewer))
     files = {"tls_cert_file": node.cert, "tls_key_file": node.key, "tls_ca_file": node.ca}
     discovery = Discovery()  # type: ignore[abstract]
-    async with gateway(discovery, None, roles_file=authority.roles_file, **files) as (port, _):
+    async with gateway(discovery, None, (), trust, **files) as (port, _):
 
         async def outcome(password: str, *, certificate: bool = False, **headers: str) -> tuple[int, str]:
             headers = {"authorization": f"Basic {b64encode(f'any:{password}'.encode()).decode()}", **headers}

@@ -23,6 +23,7 @@ from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.topology.readers import problem_of
+from tests.support.certificates import trust_of
 from tests.support.eventually import eventually
 from tests.support.http import fetch
 
@@ -77,7 +78,8 @@ async def gateway(journal: Journal | None = None) -> AsyncIterator[tuple[int, Di
     behind = server.listen("127.0.0.1:0")
     await server.start()
     try:
-        async with serving(GatewaySettings(listen="127.0.0.1:0", consensus_endpoint=f"127.0.0.1:{behind}")) as port:
+        settings = GatewaySettings(listen="127.0.0.1:0", consensus_endpoint=f"127.0.0.1:{behind}")
+        async with serving(settings, trust_of(settings)) as port:
             yield port, directory, server
     finally:
         await server.grpc.stop(0)

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from primacy.consensus.v1 import audit_pb2
+from primacy.consensus.v1.state_pb2 import TrustState
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
 from services.gateway.__main__ import serving
@@ -19,9 +20,9 @@ from services.gateway.settings import GatewaySettings
 from services.shared.runtime.callers import PRESENTED_CALLER, current_caller
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.roles import REQUIRED, Grant, Role, Roles, Token
+from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, bearer_token, trust_of, trust_state
 from tests.support.eventually import eventually
 from tests.support.http import HttpAnswer, client_tls, fetch
 from tests.unit.runtime.test_runtime_roles import stub
@@ -64,6 +65,7 @@ async def gateway(
     discovery: Discovery,
     records: list[audit_pb2.AuditRecord] | None = None,
     trusted_proxies: Any = (),
+    trust: TrustState | None = None,
     **tls: Path,
 ) -> AsyncIterator[tuple[int, int]]:
     """Run a gateway before a discovery service, and yield the ports of both."""
@@ -71,13 +73,14 @@ async def gateway(
     async def send(found: Any) -> None:
         (records if records is not None else []).extend(found.records)
 
-    server = GrpcServer(ServiceSettings(**tls), "discovery.primacy", {}, [], audit=send)  # type: ignore[arg-type]
+    of_service = ServiceSettings.model_validate(tls)
+    server = GrpcServer(of_service, "discovery.primacy", {}, [], trust=trust_of(of_service, trust), audit=send)
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(discovery, server.grpc)
     behind = server.listen("127.0.0.1:0")
     await server.start()
     own = {"listen": "127.0.0.1:0", "discovery_endpoint": f"127.0.0.1:{behind}", "trusted_proxies": trusted_proxies}
     settings = GatewaySettings.model_validate({**own, **tls})
-    async with serving(settings) as port:
+    async with serving(settings, trust_of(settings, trust)) as port:
         yield port, behind
     await server.stop()
 
@@ -137,17 +140,15 @@ async def test_service_decides_by_the_role_of_the_person(tmp_path: Path) -> None
     authority = Authority(tmp_path)
     node, ann, eve = (authority.issue(name) for name in ("node1", "ann", "eve"))
     secret = "secret-of-the-robot"
-    roles = {Grant(Role.NODE): ("node1",), Grant(Role.ADMIN): ("ann", "token:ci")}
-    authority.roles_file.write_text(Roles(roles, {"ci": Token.of(secret)}).as_text(), encoding="utf-8")
+    trust = trust_state({"cert:ann": "admin"}, bearer_token("ci", "admin", secret))
     files = {
         "tls_cert_file": node.cert,
         "tls_key_file": node.key,
         "tls_ca_file": node.ca,
-        "roles_file": authority.roles_file,
     }
     records: list[audit_pb2.AuditRecord] = []
     discovery = Discovery()  # type: ignore[abstract]
-    async with gateway(discovery, records, **files) as (port, behind):
+    async with gateway(discovery, records, (), trust, **files) as (port, behind):
 
         async def clear(certificate: Any, token: str = "", *, shown: bool = True) -> HttpAnswer:
             headers = {"authorization": f"Bearer {token}"} if token else {}
@@ -161,7 +162,7 @@ async def test_service_decides_by_the_role_of_the_person(tmp_path: Path) -> None
         assert discovery.callers == ["cert:ann", "token:ci"]
 
         # Only a node may speak for others.
-        pretended = (json.dumps(["cert:node1", ["cert:node1"], True, "", ""])).encode()
+        pretended = (json.dumps(["cert:node1", ["cert:node1"], True, None, "", ""])).encode()
         with pytest.raises(Exception, match="needs the role node"):
             await stub(behind, eve).ClearNames(
                 discovery_pb2.ClearNamesRequest(), metadata=((PRESENTED_CALLER, pretended),)

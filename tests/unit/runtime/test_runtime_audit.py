@@ -67,9 +67,8 @@ class World:
 
     def __init__(self, directory: Path) -> None:
         self._authority = Authority(directory / "certificates")
-        own, roles = self._authority.issue("node1"), directory / "roles.json"
-        roles.write_text('{"node": ["node1"], "admin": ["ann"]}', encoding="utf-8")
-        settings = ServiceSettings(tls_cert_file=own.cert, tls_key_file=own.key, tls_ca_file=own.ca, roles_file=roles)
+        own = self._authority.issue("node1")
+        settings = ServiceSettings(tls_cert_file=own.cert, tls_key_file=own.key, tls_ca_file=own.ca)
         self.group = Group()
         self.server = GrpcServer(
             settings, "consensus.primacy", {}, (), audit=self.group.take, replaced=lambda _method, _request: former()
@@ -78,7 +77,7 @@ class World:
         self._port = self.server.listen("127.0.0.1:0")
 
     def caller(self, name: str) -> pb_grpc.RegistryServiceAsyncStub:
-        issued = self._authority.issue(name)
+        issued = self._authority.issue(name, "admin" if name == "ann" else "")
         files = (file.read_bytes() for file in (issued.ca, issued.key, issued.cert))
         options = (("grpc.ssl_target_name_override", "node1"),)
         channel = grpc.aio.secure_channel(f"127.0.0.1:{self._port}", grpc.ssl_channel_credentials(*files), options)

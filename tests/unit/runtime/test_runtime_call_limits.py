@@ -13,7 +13,6 @@ import pytest
 from google.protobuf.message import DecodeError
 from primacy.recovery.v1.recovery_pb2 import GetRecoveryRequest
 
-from services.shared.runtime.authorization import RolesFile
 from services.shared.runtime.call_limits import (
     LONGEST_REQUEST,
     MOST_OPEN,
@@ -31,6 +30,7 @@ from services.shared.runtime.identification import Identity
 from services.shared.runtime.logs import JsonFormatter
 from services.shared.runtime.roles import Role
 from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.trust_source import TrustSource
 
 
 def decode(data: bytes) -> str:
@@ -141,7 +141,7 @@ async def test_unfinished_requests_of_a_caller_are_received_a_few_at_a_time() ->
         raise error
 
     eve, root = Sender(), Sender("unix:root")
-    arrivals = Arrivals(eve, RolesFile(None))  # type: ignore[arg-type]
+    arrivals = Arrivals(eve, TrustSource(ServiceSettings()))  # type: ignore[arg-type]
     method = arrivals.handler("", grpc.unary_unary_rpc_method_handler(answer), refuse).stream_unary
     senders = [Sender() for _ in range(MOST_OPEN)]
     calls = [asyncio.create_task(method(None, sender)) for sender in senders]
@@ -149,7 +149,7 @@ async def test_unfinished_requests_of_a_caller_are_received_a_few_at_a_time() ->
     assert sum(sender.is_read for sender in senders) == MOST_RUNNING
     with pytest.raises(TooManyCalls):
         await method(None, Sender())
-    of_root = Arrivals(root, RolesFile(None)).handler(  # type: ignore[arg-type]
+    of_root = Arrivals(root, TrustSource(ServiceSettings())).handler(  # type: ignore[arg-type]
         "", grpc.unary_unary_rpc_method_handler(answer), refuse
     )
     root.arrive.set()
@@ -185,7 +185,7 @@ async def test_caller_with_a_flood_of_calls_is_disconnected(
     eve = Sender()
     ended: list[str] = []
     eve.arrive.set()
-    arrivals = Arrivals(eve, RolesFile(None))  # type: ignore[arg-type]
+    arrivals = Arrivals(eve, TrustSource(ServiceSettings()))  # type: ignore[arg-type]
     monkeypatch.setattr(arrivals.connections, "end", ended.append)
     call = arrivals.handler(method, grpc.unary_unary_rpc_method_handler(answer), refuse).stream_unary
     for _ in range(most):

@@ -9,7 +9,6 @@ import pytest
 from cryptography import x509
 
 from services.shared.runtime.certificates import NodeKeys, Signer, names_in, private_key
-from services.shared.runtime.roles import Grant, Role, Roles
 
 ISSUED = datetime(2030, 1, 1, tzinfo=UTC)
 
@@ -32,11 +31,3 @@ def test_certificate_is_renewed_with_its_key_and_names(tmp_path: Path, age_days:
     after = x509.load_pem_x509_certificate(keys.certificate.read_bytes())
     assert after.not_valid_before_utc <= now < after.not_valid_after_utc - timedelta(days=45)
     assert (after.public_key(), names_in(after)) == (before.public_key(), names_in(before))
-
-
-def test_only_a_certificate_carries_a_role_and_the_file_can_revoke_it() -> None:
-    admin, limited = Grant(Role.ADMIN).uri, Grant(Role.OPERATOR, "shop [ab]*").uri
-    assert Roles().role_of(["cert:ann", f"cert:{admin}"]) is Role.ADMIN
-    assert Roles().clusters_of([f"cert:{limited}"]) == ("shop [ab]*",)
-    assert Roles().role_of([f"user:{admin}", f"token:{admin}", "cert:primacy:role:unknown"]) is Role.VIEWER
-    assert Roles.parse('{"revoked": ["ann"]}').role_of(["cert:ann", f"cert:{admin}"]) is Role.REVOKED

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import grpc
@@ -21,6 +19,7 @@ from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.identification import user_name
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
+from tests.support.certificates import trust_of, trust_state
 from tests.support.other_user import NOBODY, needs_root, relay_of
 
 DB1, DB2 = "db1:3306", "db2"
@@ -74,14 +73,13 @@ class Recovery(recovery_pb2_grpc.RecoveryServiceServicer):
 
 
 @pytest.fixture
-async def theirs(tmp_path: Path) -> AsyncIterator[recovery_pb2_grpc.RecoveryServiceAsyncStub]:
+async def theirs() -> AsyncIterator[recovery_pb2_grpc.RecoveryServiceAsyncStub]:
     """A recovery service as a Unix user sees it who is an operator of `shop*`."""
-    file = tmp_path / "roles.json"
-    file.write_text(json.dumps({"operator@shop*": [f"unix:{user_name(NOBODY)}"]}), encoding="utf-8")
+    trust = trust_of(ServiceSettings(), trust_state({f"unix:{user_name(NOBODY)}": "operator@shop*"}))
     discovery = GrpcServer(ServiceSettings(), "discovery.primacy", {}, [])
     discovery_pb2_grpc.add_DiscoveryServiceServicer_to_server(Discovery(), discovery.grpc)  # type: ignore[abstract]
     known = f"127.0.0.1:{discovery.listen('127.0.0.1:0')}"
-    recovery = GrpcServer(ServiceSettings(roles_file=file), "recovery.primacy", {}, [], discovery_endpoint=known)
+    recovery = GrpcServer(ServiceSettings(), "recovery.primacy", {}, [], trust=trust, discovery_endpoint=known)
     recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(Recovery(), recovery.grpc)  # type: ignore[abstract]
     port = recovery.listen("127.0.0.1:0")
     await discovery.start()

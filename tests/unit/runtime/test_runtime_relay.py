@@ -12,25 +12,27 @@ import grpc
 import pytest
 from primacy.consensus.v1.registry_pb2 import SetTagRequest
 
-from services.shared.runtime.authorization import CallerCredentials
 from services.shared.runtime.call_limits import at_end
-from services.shared.runtime.callers import FORWARDED_CALLER, PRESENTED_CALLER, Caller, current_caller
+from services.shared.runtime.callers import (
+    FORWARDED_CALLER,
+    PRESENTED_CALLER,
+    Caller,
+    CallerCredentials,
+    current_caller,
+)
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.identification import Identity
-from services.shared.runtime.roles import REQUIRED, Grant, Role, Roles, Token
+from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, bearer_token, trust_of, trust_state
 
 REGISTRY = "primacy.consensus.v1.RegistryService"
 RECOVERY = "primacy.recovery.v1.RecoveryService"
 SET_TAG = f"/{REGISTRY}/SetTag"
 WATCH = "/primacy.consensus.v1.GroupService/WatchLeader"
-ROLES = Roles(
-    {Grant(Role.NODE): ("node1",), Grant(Role.OPERATOR): ("ann", "token:ci"), Grant(Role.OPERATOR, "shop"): ("bob",)},
-    {"ci": Token.of("secret")},
-)
+TRUST = trust_state({"cert:ann": "operator", "cert:bob": "operator@shop"}, bearer_token("ci", "operator", "secret"))
 AS_ROOT = (PRESENTED_CALLER, CallerCredentials(Identity("unix:root", own=True), "10.0.0.1:1").serialise())
 AS_ANN = (FORWARDED_CALLER, Caller("cert:ann", "10.0.0.1:1", Role.ADMIN).serialise())
 
@@ -40,11 +42,11 @@ class Node:
 
     def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
         self._authority, self._stack = Authority(directory), stack
-        self._authority.roles_file.write_text(ROLES.as_text(), encoding="utf-8")
         self.records: list[Any] = []
         self.stream_sent, self.stream_ended = asyncio.Event(), asyncio.Event()
         settings = self._settings("node1")
-        self.consensus = GrpcServer(settings, "consensus.primacy", {}, (REGISTRY,), audit=self._record)
+        trust = trust_of(settings, TRUST)
+        self.consensus = GrpcServer(settings, "consensus.primacy", {}, (REGISTRY,), trust=trust, audit=self._record)
         handlers: dict[str, Any] = {
             SET_TAG: grpc.unary_unary_rpc_method_handler(self._set_tag, SetTagRequest.FromString),
             WATCH: grpc.unary_stream_rpc_method_handler(self._watch),
@@ -55,12 +57,14 @@ class Node:
             self.consensus.grpc.add_generic_rpc_handlers([generic])
         self.direct_port = self.consensus.listen("127.0.0.1:0")
         relay_to = {"consensus": f"127.0.0.1:{self.direct_port}"}
-        self.recovery = GrpcServer(settings, "recovery.primacy", {}, (RECOVERY,), audit=self._record, relay_to=relay_to)
+        self.recovery = GrpcServer(
+            settings, "recovery.primacy", {}, (RECOVERY,), trust=trust, audit=self._record, relay_to=relay_to
+        )
         self.relay_port = self.recovery.listen("127.0.0.1:0")
 
     def _settings(self, name: str) -> ServiceSettings:
-        files, roles = self._authority.issue(name), self._authority.roles_file
-        return ServiceSettings(tls_cert_file=files.cert, tls_key_file=files.key, tls_ca_file=files.ca, roles_file=roles)
+        files = self._authority.issue(name)
+        return ServiceSettings(tls_cert_file=files.cert, tls_key_file=files.key, tls_ca_file=files.ca)
 
     async def _record(self, request: Any) -> None:
         self.records += request.records

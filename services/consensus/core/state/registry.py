@@ -221,6 +221,8 @@ MAX_ITEMS: Final = 100_000
 MAX_ENDED: Final = 100
 """Maximum number of expired items that one entry deletes, so that no entry is expensive."""
 POLICY: Final = "policy"
+TRUST_KINDS: Final = frozenset({"role_binding", "bearer_token", "join_token", "certificate", "signer", "revocation"})
+"""Kinds that decide who may call; see `trust`."""
 
 ItemKey = tuple[str, str]
 """Kind and key of an item."""
@@ -234,6 +236,7 @@ class Registry:
     Attributes:
         revision: Log index of the last change since this member started; readers wait for a change of it.
         policy_revision: Log index of the last change of any policy, including its end; 0 = there never was one.
+        trust_revision: Like `revision`, for the `TRUST_KINDS`.
     """
 
     def __init__(self, rows: Mapping[str, Iterable[Any]]) -> None:
@@ -241,7 +244,7 @@ class Registry:
         self._ends: list[tuple[int, str, str]] = []
         for row in rows.get(ITEMS, ()):
             self._insert(Item(*row))
-        self.revision = 0
+        self.revision = self.trust_revision = 0
         self.policy_revision = max((index for name, index in rows.get(REVISIONS, ()) if name == POLICY), default=0)
         self._changes: ChangeIndex[ItemKey] = ChangeIndex()
 
@@ -358,6 +361,8 @@ class Registry:
         self.revision = index
         for change in changes:
             self._changes.note((str(change.key[0]), str(change.key[1])), index)
+            if change.key[0] in TRUST_KINDS:
+                self.trust_revision = index
         if all(change.key[0] != POLICY for change in changes):
             return changes
         self.policy_revision = index

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
-from services.consensus.core.state.commands import CloseRecovery, Origin, PutItem
+from services.consensus.core.state.commands import CloseRecovery, Origin, PutItem, RemoveItem
 from services.consensus.core.state.directory import Restore
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
@@ -45,6 +45,8 @@ def restored(copy: Machine, term: int, now_ms: int) -> Machine:
     for record in copy.journal.all():
         if record.is_open:  # Continuing it could undo what later recoveries have done.
             copy.journal.close(index, now_ms, _abandonment(record, now_ms))
+    for token in copy.registry.all("join_token"):  # It may have been redeemed or cancelled since.
+        copy.registry.write(index, now_ms, RemoveItem(Origin(), token.kind, token.key))
     tables = {
         **copy.tables(),
         RESTORES: (Restore(index, first_epoch=max(copy.directory.next_epoch(), now_ms // 1000)).to_row(1),),

@@ -118,7 +118,7 @@ async function listen() {
         if (take(line)) update();
       }
     } catch (error) {
-      connection.problem = error.status === 401 ? 'sign in' : '';
+      connection.problem = [401, 429].includes(error.status) ? 'sign in' : '';
       connection.refusal = hasToken() ? error.message : '';
     }
     clearInterval(watch);

@@ -12,7 +12,7 @@ from primacy.topology.v1 import topology_pb2
 
 from services.consensus.api.registry_requests import KINDS, filter_from_request, put_from_request, remove_from_request
 from services.consensus.api.registry_server import ITEM_METHODS
-from services.consensus.core.state.registry import MESSAGES, Item
+from services.consensus.core.state.registry import MESSAGES, TRUST_KINDS, Item
 from services.shared.runtime.errors import InvalidField
 from tests.support.machine_script import Script
 
@@ -30,7 +30,7 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
     of_nodes = [("server_key", False, False), ("durability_state", False, False)]  # In `StateService`.
     assert sorted(forms + of_nodes) == sorted(
         (kind, *form)
-        for kind in KINDS.keys() - {"join_token"}  # Only nodes use them, through `StateService`.
+        for kind in KINDS.keys() - TRUST_KINDS  # Those have `AccessService`.
         for form in ((False, False), (False, True), (True, False))
     )
 

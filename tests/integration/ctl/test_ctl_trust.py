@@ -1,0 +1,132 @@
+"""Roles, tokens, certificates and invitations are replicated: with real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from services.ctl.certificates import Certificate
+from services.ctl.failure import CtlError
+from services.gateway.wrong_tokens import BURST
+from services.shared.runtime.certificates import key_pem, new_key
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.enrollment import Invitation
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.status import parse_error
+from tests.integration.ctl.test_ctl_setup import redeem, refusal
+from tests.support.eventually import eventually
+from tests.support.hosts import Host, Hosts, hosts_in
+from tests.support.http import client_tls, fetch
+from tests.support.thief import channel_of
+
+pytestmark = pytest.mark.timeout(600)
+
+WITHIN_S = 90
+SERVICES = (Service.DISCOVERY, Service.ANALYSIS, Service.RECOVERY, Service.CONSENSUS)
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[Hosts]:
+    with hosts_in(tmp_path) as created:
+        yield created
+
+
+async def reason(host: Host, service: Service, certificate: Certificate, token: str = "") -> str:
+    """Return why a service refuses a caller: `OK` = it does not, empty = it does not respond."""
+    async with channel_of(certificate, host.address.endpoint(service)) as channel:
+        metadata = (("authorization", f"Bearer {token}"),) if token else ()
+        check: Any = channel.unary_unary("/grpc.health.v1.Health/Check")
+        try:
+            await check(b"", metadata=metadata, timeout=30)
+        except grpc.aio.AioRpcError as error:
+            return parse_error(error).reason
+    return "OK"
+
+
+async def becomes(expected: str, nodes: list[Host], certificate: Certificate, token: str = "") -> None:
+    """Wait until all gRPC services of some nodes treat a caller in one way."""
+
+    async def holds() -> bool:
+        assert {await reason(node, service, certificate, token) for node in nodes for service in SERVICES} == {expected}
+        return True
+
+    await eventually(holds, within=WITHIN_S)
+
+
+async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts: Hosts, tmp_path: Path) -> None:
+    first, second, third = nodes = [hosts.new(name) for name in ("db-a", "db-b", "db-c")]
+    for host, token in zip((second, third), await first.init(), strict=True):
+        await host.join(first, token)
+    ann, bob = await first.login(tmp_path / "ann", "ann", "admin"), await second.login(tmp_path / "bob", "bob")
+    token = (await third.json("token", "create", "ci", "--role", "operator"))["token"]
+    await becomes("OK", nodes, ann, token)
+    assert (await first.json("token", "list"))["bearer_tokens"][0]["digest"] == ""
+    assert re.search(r"ann +admin +\w{12} +valid until .* db-a", (await first.run("certs", "list")).out)
+
+    third.kill()
+    await eventually(partial(second.json, "certs", "revoke", "ann"), within=WITHIN_S)
+    await second.json("token", "revoke", "ci")
+    await becomes("CERTIFICATE_REFUSED", [first, second], ann)
+    await becomes("TOKEN_REFUSED", [first, second], bob, token)
+    # The third node must also catch up with a leader of which it has never heard.
+    fourth = hosts.new("db-d")
+    await fourth.join(second, await second.invite())
+    await eventually(partial(second.json, "consensus", "update", "db-b", "--preference", "0"), within=WITHIN_S)
+    for host in (first, second, fourth):
+        host.kill()
+
+    third.start()
+    await becomes("TRUST_OUTDATED", [third], ann)
+    assert (await fetch(third.address.base_port + Service.GATEWAY.value, "/leader", tls=client_tls(ann))).status == 503
+    assert "db-c" in (await third.run("consensus", "members")).out, "root on the node needs no quorum"
+    await third.run("consensus", "transfer", "--timeout", "1s")
+    assert re.search(
+        r"audit.call.*cert:db-c.*TransferLeadership|audit.call.*TransferLeadership.*cert:db-c", third.logs()
+    )
+
+    for host in (second, fourth):
+        host.start()
+    seen = set()
+
+    async def has_caught_up() -> bool:
+        seen.update(reasons := [await reason(third, service, ann) for service in SERVICES])
+        return set(reasons) == {"CERTIFICATE_REFUSED"}
+
+    await eventually(has_caught_up, within=WITHIN_S, message=third.logs)
+    assert "OK" not in seen
+    await becomes("OK", [third], await second.login(tmp_path / "ann", "ann"))
+
+
+async def test_host_that_does_not_join_loses_its_access_with_the_invitation(hosts: Hosts) -> None:
+    host, key = hosts.new("db-a"), new_key()
+    await host.init()
+    invitation, unused = await host.json("invite"), await host.json("invite")
+    keys = hosts.new("db-b").keys
+    keys.directory.mkdir(parents=True)
+    keys.signer_key.write_bytes(key_pem(key))
+    keys.signer_certificate.write_bytes((await redeem(host, invitation["token"], key)).certificate)
+    keys.issue("db-b", (), utc_now())
+    joining = Certificate(keys.certificate, keys.key, host.keys.authority)
+    await becomes("OK", [host], joining)
+    assert re.search(rf"{invitation['id']} +a node +redeemed", (await host.run("invitation", "list")).out)
+
+    assert "rotate the MySQL passwords" in (await host.run("invitation", "cancel", invitation["id"])).out
+    await becomes("CERTIFICATE_REFUSED", [host], joining)
+    assert "got the MySQL passwords, but did not join" in (await host.run("certs", "list")).out
+    assert "has no invitation" in await refusal(host, "invitation", "cancel", invitation["id"])
+    await host.json("invitation", "cancel", unused["id"])
+    with pytest.raises(CtlError, match="unknown or has expired"):
+        await redeem(host, unused["token"], new_key())
+
+    pin = Invitation.parse(unused["token"]).pin
+    guesses = (redeem(host, Invitation("join", pin).token, key) for _ in range(4 * BURST))
+    assert any(
+        "too many wrong tokens" in str(error) for error in await asyncio.gather(*guesses, return_exceptions=True)
+    )
