@@ -40,7 +40,17 @@ from services.shared.runtime.private_files import GROUP_READABLE, replace_file
 from services.shared.runtime.roles import Grant, Role
 from services.shared.runtime.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
 
-_OF_ONE_NODE: Final = ("tls", "bind", "data_dir", "store_url", "acknowledged_file", "member_id", "members")
+_OF_ONE_NODE: Final = (
+    "tls",
+    "bind",
+    "data_dir",
+    "store_url",
+    "acknowledged_file",
+    "member_id",
+    "members",
+    "console_cert_file",
+    "console_key_file",
+)
 """Keys, in any table, that a new node does not take from the one that admits it."""
 
 Config = MutableMapping[str, Any]

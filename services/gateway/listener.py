@@ -9,17 +9,20 @@ import socket
 import ssl
 import time
 from asyncio.sslproto import SSLProtocol
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import h11
 import uvicorn
+from cryptography import x509
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from services.gateway.settings import GatewaySettings
+from services.shared.runtime.certificates import names_in
 from services.shared.runtime.process import await_free
-from services.shared.runtime.settings import ServiceSettings
 
 log = logging.getLogger(__name__)
 
@@ -113,7 +116,7 @@ class _Server(uvicorn.Server):
 class HttpListener:
     """Serves an ASGI application."""
 
-    def __init__(self, settings: ServiceSettings, host_port: str, request_s: float = _REQUEST_S) -> None:
+    def __init__(self, settings: GatewaySettings, host_port: str, request_s: float = _REQUEST_S) -> None:
         """Bind the address; wait up to two seconds if it is in use.
 
         Raises:
@@ -157,31 +160,43 @@ class HttpListener:
             self._server.should_exit = True
 
 
-def tls_context(settings: ServiceSettings) -> ssl.SSLContext:
+def tls_context(settings: GatewaySettings) -> ssl.SSLContext:
     """Return a context that verifies the client's certificate, if there is one; changed files are read again.
 
-    A client with a bearer token needs no certificate.
+    A client with a bearer token needs no certificate. One that asks for a name which the node's certificate lacks gets
+    that of the console, if there is one.
     """
-    files = settings.tls_files
-    present, context = _changes(files), _read(files)
+    files = (*settings.tls_files, *filter(None, (settings.console_key_file, settings.console_cert_file)))
+    present, select = _changes(files), _selector(settings)
     looked_at = time.monotonic()
 
-    def renew(connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
-        nonlocal present, context, looked_at
+    def renew(connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
+        nonlocal present, select, looked_at
         if time.monotonic() - looked_at >= _LOOK_S:
             looked_at = time.monotonic()
             try:
                 latest = _changes(files)
                 if latest != present:
-                    present, context = latest, _read(files)
+                    present, select = latest, _selector(settings)
                     log.info("tls.read")
-            except (OSError, ssl.SSLError) as error:
+            except (OSError, ValueError) as error:
                 log.error("tls.unusable", extra={"problem": str(error)})
-        connection.context = context
+        connection.context = select(name)
 
-    first = _read(files)
+    first = _read(settings.tls_files)
     first.sni_callback = renew  # Called for each connection, with or without a name.
     return first
+
+
+def _selector(settings: GatewaySettings) -> Callable[[str | None], ssl.SSLContext]:
+    """Return a function from the server name that a client sends to its context; raise `OSError` or `ValueError`."""
+    authorities, _, certificate = settings.tls_files
+    of_node = _read(settings.tls_files)
+    if settings.console_key_file is None or settings.console_cert_file is None:
+        return lambda _name: of_node
+    of_console = _read((authorities, settings.console_key_file, settings.console_cert_file))
+    own = [name.lower() for name in names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))]
+    return lambda name: of_console if name and not any(fnmatchcase(name.lower(), one) for one in own) else of_node
 
 
 def _changes(files: tuple[Path, ...]) -> list[int]:

@@ -122,6 +122,11 @@ async def test_token_signs_in_over_tls(browser: Browser, tmp_path: Path) -> None
         await expect(signed_in.locator(".card")).to_have_count(3)
         assert "secret" not in signed_in.url
 
+        await signed_in.get_by_role("button", name="Sign out").click()
+        await expect(signed_in.get_by_label("Token")).to_be_visible()
+        await expect(signed_in.locator(".card")).to_have_count(0)
+        assert await signed_in.evaluate("sessionStorage.length") == 0
+
 
 async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
     fleet = cluster_named("shop", 2)

@@ -11,12 +11,13 @@ import pytest
 
 from services.gateway.http import Receive, Response, Scope, Send
 from services.gateway.listener import CONNECTION, HttpListener
+from services.gateway.settings import GatewaySettings
 from services.shared.runtime.certificates import key_id, read_key
 from services.shared.runtime.identification import service_user
-from services.shared.runtime.settings import ServiceSettings
 from tests.support.certificates import Authority, trust_state
 from tests.support.eventually import eventually
 from tests.support.http import client_tls, fetch
+from tests.support.scripted_node import ScriptedNode, cluster_named
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
 
 
@@ -60,7 +61,7 @@ async def test_responses_do_not_wait_for_acknowledgements() -> None:
         options.append(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
         await Response(200).send(send)
 
-    listener = HttpListener(ServiceSettings(), "127.0.0.1:0")
+    listener = HttpListener(GatewaySettings(), "127.0.0.1:0")
     serving = asyncio.create_task(listener.serve(app))
     assert (await fetch(listener.port, "/")).status == 200
     listener.stop()
@@ -80,3 +81,17 @@ async def test_person_behind_a_proxy_ends_with_the_certificate_of_the_proxy(tmp_
             for user, via in (("ann", proxy), ("ann", revoked), ("eve", proxy), ("eve", node))
         ]
     assert statuses == [200, 401, 403, 403]
+
+
+async def test_browser_needs_no_trust_in_the_authority_of_the_group(tmp_path: Path) -> None:
+    node, console = Authority(tmp_path / "group").issue("node1"), Authority(tmp_path / "web").issue("db.example.org")
+    files = {"tls_cert_file": node.cert, "tls_key_file": node.key, "tls_ca_file": node.ca}
+    of_console = {"console_cert_file": console.cert, "console_key_file": console.key}
+    async with ScriptedNode(cluster_named("shop", 1)).behind_gateway(None, **files, **of_console) as port:
+        for name, authority in (("db.example.org", console.ca), ("node1", node.ca), ("127.0.0.1", node.ca)):
+            context = ssl.create_default_context(cafile=authority)
+            _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=name)
+            writer.close()
+            await writer.wait_closed()
+    with pytest.raises(ValueError, match="set both"):
+        GatewaySettings.model_validate({**files, "console_key_file": console.key})

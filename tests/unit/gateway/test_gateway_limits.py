@@ -14,8 +14,8 @@ import pytest
 from services.gateway import http
 from services.gateway.http import LONGEST_OF_VIEWER, Response, read_body
 from services.gateway.listener import HttpListener
+from services.gateway.settings import GatewaySettings
 from services.gateway.wrong_tokens import BURST, INTERVAL_S
-from services.shared.runtime.settings import ServiceSettings
 from tests.support.certificates import Authority, bearer_token, trust_state
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
@@ -37,7 +37,7 @@ async def test_request_that_is_not_sent_in_time_ends_its_connection(sent: bytes,
         await read_body(receive)  # type: ignore[arg-type]
         await Response(200).send(send)  # type: ignore[arg-type]
 
-    listener = HttpListener(ServiceSettings(), "127.0.0.1:0", request_s=0.2)
+    listener = HttpListener(GatewaySettings(), "127.0.0.1:0", request_s=0.2)
     serving = asyncio.create_task(listener.serve(app))
     reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
     writer.write(sent)

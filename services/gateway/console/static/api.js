@@ -20,6 +20,7 @@ export function takeToken() {
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+export const forgetToken = () => sessionStorage.removeItem(TOKEN);
 export const keepToken = (token) => sessionStorage.setItem(TOKEN, token);
 
 /** The address of the same view at another gateway, which needs the same token. */

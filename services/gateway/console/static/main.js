@@ -1,6 +1,6 @@
 /** Routes, the frame of the page, and the feed with what happens when it breaks. */
 
-import { feed, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
+import { feed, forgetToken, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
 import { actionDialog } from './actions.js';
 import { clusterView } from './cluster.js';
 import { h, render } from './dom.js';
@@ -46,6 +46,7 @@ function page() {
         ],
       ),
       h('span', { class: 'who', title: fleet.caller ? `You are ${fleet.caller.name}: ${fleet.caller.role}` : '' }, fleet.group.node),
+      hasToken() && !isStranger && h('button', { class: 'plain', type: 'button', onclick: signOut }, 'Sign out'),
       h('button', { class: 'plain theme', type: 'button', title: 'Light or dark', 'aria-label': 'Light or dark', onclick: changeTheme }, '◐'),
     ),
     h('div', { class: 'notices', role: 'status' }, notices()),
@@ -88,6 +89,12 @@ const signIn = () =>
     h('button', { class: 'primary' }, 'Sign in'),
     h('p', { class: 'quiet' }, prose('`primacy token create` makes a token. With a client certificate in your browser, you need none.')),
   );
+
+/** Reloading also drops all that the page has read. */
+function signOut() {
+  forgetToken();
+  location.reload();
+}
 
 function changeTheme() {
   const dark = matchMedia('(prefers-color-scheme: dark)').matches;
