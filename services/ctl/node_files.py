@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import stat
 from collections.abc import Mapping, MutableMapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -20,15 +21,19 @@ from cryptography import x509
 from tomlkit.exceptions import TOMLKitError
 
 from services.ctl.configuration import mistakes
+from services.ctl.encrypted_keys import SUFFIX, decrypt
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.privileges import accounts_script
 from services.shared.runtime.certificates import (
     FIRST_MEMBER_ID,
+    NODE_LIFETIME,
     NodeKeys,
     Signer,
+    key_pem,
     member_id_of,
     names_in,
+    new_key,
     private_key,
     read_key,
 )
@@ -52,6 +57,7 @@ _OF_ONE_NODE: Final = (
     "console_key_file",
 )
 """Keys, in any table, that a new node does not take from the one that admits it."""
+_NODE: Final = Grant(Role.NODE)
 
 Config = MutableMapping[str, Any]
 
@@ -195,6 +201,35 @@ class NodeFiles:
             replace_file(self._path(name), content, GROUP_READABLE)
         self._write_pending(self._completed(inherited, node, self.joining_id()))
 
+    def decrypt_keys(self, passphrase: str) -> list[Path]:
+        """Replace the encrypted keys of an unpacked backup with the originals, and return those."""
+        directories = (self.config_file.parent, self.keys.directory)
+        encrypted = sorted({file for directory in directories for file in directory.rglob(f"*{SUFFIX}")})
+        if not encrypted:
+            raise CtlError(f"{directories[0]} and {directories[1]} have no encrypted key of a backup", Exit.NOT_FOUND)
+        contents = [decrypt(file.read_bytes(), passphrase) for file in encrypted]
+        for file, content in zip(encrypted, contents, strict=True):
+            replace_file(file.with_suffix(""), content, stat.S_IMODE(file.stat().st_mode))
+            file.unlink()
+        return [file.with_suffix("") for file in encrypted]
+
+    def create_authority(self) -> None:
+        """Give a node without keys a new root, and a certificate with the names of its former one."""
+        if self.own_certificate is not None:
+            raise CtlError(f"{self.own_certificate} is from another PKI: get a new one from there", Exit.REFUSED)
+        if self.keys.signer_key.exists():
+            raise CtlError(f"this node has its keys; to give them up, delete {self.keys.signer_key}", Exit.REFUSED)
+        name, *hosts = names_in(x509.load_pem_x509_certificate(self.keys.certificate.read_bytes()))
+        key, now = new_key(), utc_now()
+        root, node_key = Signer.root_certificate(key, now), new_key()
+        signer = Signer(key, x509.load_pem_x509_certificates(root))
+        names = (name, *(host for host in hosts if host != _NODE.uri))
+        replace_file(self.keys.authority, root)
+        replace_file(self.keys.signer_certificate, root)
+        replace_file(self.keys.key, key_pem(node_key))
+        replace_file(self.keys.certificate, signer.sign(name, node_key.public_key(), now, NODE_LIFETIME, names, _NODE))
+        replace_file(self.keys.signer_key, key_pem(key))  # Last, so that an interrupted command can be repeated.
+
     def create_store(self) -> None:
         """Create the store of a new group from the pending configuration; an existing one is only opened."""
         variables = {CONFIG_VARIABLE: str(self.pending_file), "PRIMACY_CONSENSUS_MEMBER_ID": "0"}
@@ -239,9 +274,9 @@ class NodeFiles:
         if missing := {config["node"], NodeAddress.parse(config["address"]).host, "127.0.0.1"} - set(names):
             raise CtlError(f"{certificate} is not valid for {', '.join(sorted(missing))}", Exit.REFUSED)
         patterns = config["tls"].get("node_names", ())
-        if Grant(Role.NODE).uri not in names and not any(fnmatchcase(name, one) for name in names for one in patterns):
+        if _NODE.uri not in names and not any(fnmatchcase(name, one) for name in names for one in patterns):
             raise CtlError(
-                f"{certificate} does not have the role node: add the alternative name URI:{Grant(Role.NODE).uri} to "
+                f"{certificate} does not have the role node: add the alternative name URI:{_NODE.uri} to "
                 "it, or list its name in tls.node_names on all nodes",
                 Exit.REFUSED,
             )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
+from msgspec.structs import replace
 from primacy.consensus.v1 import state_pb2 as pb
 from primacy.consensus.v1 import state_pb2_grpc
 
@@ -17,7 +18,7 @@ from services.consensus.core.errors import ItemUnknown, KeyRefused
 from services.consensus.core.state.commands import Origin
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, Registry
-from services.consensus.core.state.trust import key_objection
+from services.consensus.core.state.trust import key_objection, revocations_of
 from services.consensus.member_trust import MemberTrust
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.system import new_uuid
@@ -55,7 +56,11 @@ class StateServicer(state_pb2_grpc.StateServiceServicer):
         """Record the signer of a node that has founded or restored the group: it leads at its first invitation."""
         self._app.require_leader()
         signer = self._trust.own_signer(self._app.identity.member_id)
-        if signer is not None and (await self._newest()).get("signer", signer.key_id) is None:
+        if signer is not None and (registry := await self._newest()).get("signer", signer.key_id) is None:
+            for revocation in tuple(revocations_of(registry, {signer.member_id}, "the node has a new authority")):
+                await self._app.ask(
+                    Item, replace(revocation, origin=replace(revocation.origin, request_id=str(new_uuid())))
+                )
             await self._app.ask(Item, record_from_request(signer, Origin(str(new_uuid()), signer.node)))
 
     async def GetJoinToken(self, request: pb.GetJoinTokenRequest, context: Any) -> pb.GetJoinTokenResponse:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import sqlite3
 import tarfile
@@ -13,6 +14,7 @@ from typing import Annotated, Final
 import typer
 
 from services.ctl.commands.consensus import run_rescue
+from services.ctl.encrypted_keys import SUFFIX, PassphraseOption, encrypt, has_private_key, read_passphrase
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.session import OutputOption, show
@@ -27,29 +29,58 @@ _LOCAL_STORES: Final = ("discovery.db", "analysis.db")
 
 def backup(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The new tar archive; must not exist.")],
+    passphrase_file: PassphraseOption = None,
     output: OutputOption = OutputFormat.TEXT,
 ) -> None:
-    """Save the configuration, the keys and the stores of this node, while it runs.
+    """Save the configuration, the certificates and the stores of this node, while it runs.
 
-    Run it as root on any node. The archive contains the MySQL passwords. To restore it after all nodes were lost,
-    unpack it, and run `primacy consensus recover`.
+    Run it as root on any node. The archive contains the MySQL passwords. Private keys are left out, or encrypted with
+    --passphrase-file. To restore it after all nodes were lost, unpack it, and run `primacy certs restore` and
+    `primacy consensus recover`.
     """
+    passphrase = "" if passphrase_file is None else read_passphrase(passphrase_file)
     config_file = config_path(os.environ)
     if config_file is None:
         raise CtlError("this host has no readable primacy.toml: run this as root on a node", Exit.REFUSED)
     data_dir = load_settings(CtlSettings, os.environ).data_dir.absolute()
     try:
         with tempfile.TemporaryDirectory(dir=file.parent, prefix=".primacy-") as scratch:
-            archive = _write_archive(Path(scratch), config_file.absolute().parent, data_dir)
+            archive, keys = _write_archive(Path(scratch), config_file.absolute().parent, data_dir, passphrase)
             file.touch(exist_ok=False)  # An earlier backup is never replaced.
             archive.replace(file)
     except (OSError, sqlite3.Error) as error:
         raise CtlError(f"no backup was written to {file}: {error}", Exit.REFUSED) from None
-    show(output, [line(good("Wrote"), f" {file}. Keep it on another host, and secret.")], {"file": str(file)})
+    lines = [line(good("Wrote"), f" {file}. Keep it on another host, and secret.")]
+    if keys and not passphrase:
+        lines.append(line("It lacks the private keys: without --passphrase-file, a restore needs new certificates."))
+    show(output, lines, {"file": str(file), "keys": list(map(str, keys)), "keys_included": bool(passphrase)})
 
 
-def _write_archive(scratch: Path, config_dir: Path, data_dir: Path) -> Path:
-    """Return a durable, private archive in `scratch`, with the paths, owners and modes of the originals."""
+def _add_files(archive: tarfile.TarFile, directory: Path, passphrase: str) -> list[Path]:
+    """Add a directory, with its private keys encrypted or, without a passphrase, left out; return those."""
+    keys = []
+    for path in (directory, *sorted(directory.rglob("*"))):
+        if path.is_relative_to(Path(str(archive.name)).parent):
+            continue  # The archive itself is being written below this directory.
+        is_regular = path.is_file() and not path.is_symlink()
+        if is_regular and passphrase and path.read_bytes().strip() == passphrase.strip().encode():
+            continue  # The file of the passphrase, or a copy of it.
+        if not is_regular or not has_private_key(path):
+            archive.add(path, recursive=False)
+            continue
+        keys.append(path)
+        if passphrase:
+            entry, content = archive.gettarinfo(path, f"{path}{SUFFIX}"), encrypt(path.read_bytes(), passphrase)
+            entry.type, entry.linkname, entry.size = tarfile.REGTYPE, "", len(content)  # It may be a hard link.
+            archive.addfile(entry, io.BytesIO(content))
+    return keys
+
+
+def _write_archive(scratch: Path, config_dir: Path, data_dir: Path, passphrase: str) -> tuple[Path, list[Path]]:
+    """Return a durable, private archive in `scratch`, and the files with private keys.
+
+    It has the paths, owners and modes of the originals.
+    """
     run_rescue("backup", "--to", str(scratch / "consensus.db"), quiet=True)
     for name in _LOCAL_STORES:
         if (data_dir / name).exists():
@@ -62,10 +93,10 @@ def _write_archive(scratch: Path, config_dir: Path, data_dir: Path) -> Path:
     path.touch(mode=0o600)
     with path.open("wb") as stream:
         with tarfile.open(fileobj=stream, mode="w") as archive:
-            archive.add(config_dir)
+            keys = _add_files(archive, config_dir, passphrase)
             archive.add(data_dir, recursive=False)
             if (data_dir / "tls").exists():
-                archive.add(data_dir / "tls")
+                keys += _add_files(archive, data_dir / "tls", passphrase)
             owner = archive.gettarinfo(data_dir)
             for copy_file in sorted(scratch.glob("*.db")):
                 entry = archive.gettarinfo(copy_file, str(data_dir / copy_file.name))
@@ -75,4 +106,4 @@ def _write_archive(scratch: Path, config_dir: Path, data_dir: Path) -> Path:
                     archive.addfile(entry, content)
         stream.flush()
         os.fsync(stream.fileno())
-    return path
+    return path, keys

@@ -24,7 +24,10 @@ from services.ctl.certificates import (
 )
 from services.ctl.client import ACCESS
 from services.ctl.commands.access import ReasonOption, origin
+from services.ctl.commands.setup import file_errors
+from services.ctl.encrypted_keys import PassphraseOption, read_passphrase
 from services.ctl.failure import CtlError, Exit
+from services.ctl.node_files import NodeFiles
 from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, OutputOption, command, show
 from services.ctl.text import good, line, strong
@@ -145,6 +148,29 @@ async def revoke(
         for key, holder in holders.items()
     ]
     session.show(lambda: lines, {"key_ids": list(holders)})
+
+
+@app.command()
+def restore(
+    passphrase_file: PassphraseOption = None,
+    new_authority: Annotated[
+        bool, typer.Option("--new-authority", help="Create a new root instead; all clients need new certificates.")
+    ] = False,
+    output: OutputOption = OutputFormat.TEXT,
+) -> None:
+    """Give this node keys again, after unpacking a backup and before `primacy consensus recover`."""
+    if (passphrase_file is not None) == new_authority:
+        raise CtlError("give the --passphrase-file of the backup, or else --new-authority", Exit.USAGE)
+    with file_errors():
+        files = NodeFiles.of(None)
+        if passphrase_file is None:
+            files.create_authority()
+            keys = [files.keys.signer_key, files.keys.key]
+            message = line(good("Created"), " a new authority. Invite all nodes, agents and users again.")
+        else:
+            keys = files.decrypt_keys(read_passphrase(passphrase_file))
+            message = line(good("Decrypted"), f" {', '.join(map(str, keys))}.")
+    show(output, [message], {"keys": list(map(str, keys))})
 
 
 async def _certificates(session: CommandSession, *, from_leader: bool = False) -> access_pb2.ListCertificatesResponse:

@@ -200,7 +200,8 @@ async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab
     fleet = await lab.deploy("p -> r1 r2")
     back_up, _, unpack, recover, check = blocks("backup.md")
     async with installed(fleet, hosts, "db-a", "db-b", "db-c") as (operator, application):
-        first, archive = operator.nodes[0], {"/backup": str(tmp_path)}
+        first, archive = operator.nodes[0], {"/backup": str(tmp_path), "/root": str(tmp_path)}
+        (tmp_path / "passphrase").write_text("correct horse battery staple\n")
         async with application.undisturbed(fleet["p"]):
             await rotate_passwords(operator, Flavor.MYSQL)
             await upgrade(operator)
@@ -209,6 +210,7 @@ async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab
             await operator.shell(first, back_up)
         assert "File exists" in (await first.run("backup", str(tmp_path / "primacy.tar"))).err
         assert (tmp_path / "primacy.tar").stat().st_mode & 0o077 == 0
+        assert b"PRIVATE KEY" not in (tmp_path / "primacy.tar").read_bytes()
         before = await switch_over(operator, fleet["r1"])
 
         async with application.undisturbed(fleet["r1"]):

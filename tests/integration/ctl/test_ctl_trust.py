@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
+import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -130,3 +133,36 @@ async def test_host_that_does_not_join_loses_its_access_with_the_invitation(host
     assert any(
         "too many wrong tokens" in str(error) for error in await asyncio.gather(*guesses, return_exceptions=True)
     )
+
+
+async def test_backup_without_a_passphrase_has_no_key_and_restores_to_a_new_authority(
+    hosts: Hosts, tmp_path: Path
+) -> None:
+    host, plain, encrypted = hosts.new("db-a"), tmp_path / "plain.tar", tmp_path / "encrypted.tar"
+    await host.init()
+    ann, token = await host.login(tmp_path / "ann", "ann"), (await host.json("token", "create", "ci"))["token"]
+    passphrase, wrong = host.config_file.with_name("passphrase"), tmp_path / "wrong"
+    host.config_file.with_name("mysql-client.pem").write_bytes(key_pem(new_key()))
+    assert "lacks the private keys" in (await host.run("backup", str(plain))).out
+    passphrase.write_text("correct horse battery staple\n")
+    wrong.write_text("wrong horse battery staple\n")
+    await host.json("backup", str(encrypted), "--passphrase-file", str(passphrase))
+    assert not any(secret in file.read_bytes() for file in (plain, encrypted) for secret in (b"PRIVATE KEY", b"horse"))
+    assert "has its keys" in await refusal(host, "certs", "restore", "--new-authority")
+
+    def unpack(archive: Path) -> None:
+        host.kill()
+        shutil.rmtree(host.directory)
+        subprocess.run(("tar", "--extract", "--keep-old-files", "--file", archive, "--directory", "/"), check=True)
+
+    unpack(encrypted)
+    assert "passphrase is wrong" in await refusal(host, "certs", "restore", "--passphrase-file", str(wrong))
+    assert not host.keys.signer_key.exists()
+    unpack(plain)
+    await host.json("certs", "restore", "--new-authority")
+    await host.json("consensus", "recover", "--i-accept-loss")
+    host.start()
+    await becomes("OK", [host], await eventually(partial(host.login, tmp_path / "bob", "bob"), within=WITHIN_S), token)
+    assert await reason(host, Service.CONSENSUS, replace(ann, ca=host.keys.authority)) == ""
+    assert await hosts.new("db-b").join(host, await host.invite()) == ["db-a", "db-b"]
+    assert "the node has a new authority" in (await host.run("certs", "list")).out

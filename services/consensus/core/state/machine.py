@@ -205,7 +205,8 @@ class Machine:
 
     def _configure(self, index: int, term: int, now_ms: int, configuration: Configuration) -> EntryResult:
         changes = (*self._begin(index, term, now_ms), *self.replacements.follow(index, configuration))
-        for revocation in revocations_of(self.registry, set(self.mark.configuration.ids) - set(configuration.ids)):
+        removed = set(self.mark.configuration.ids) - set(configuration.ids)
+        for revocation in revocations_of(self.registry, removed, "the node was removed"):
             changes += self.registry.write(index, now_ms, revocation)[0]
         content = canonical(changes) + encode_configuration(configuration)
         self.mark = Mark(index, term, now_ms, _chain(self.mark.digest, index, content), configuration, index)

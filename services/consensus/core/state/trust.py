@@ -17,13 +17,13 @@ from services.shared.runtime.roles import ROLE_URI, Role, carried, typed
 _State = access_pb2.Certificate
 
 
-def revocations_of(registry: Registry, removed_ids: Collection[int]) -> Iterator[PutItem]:
-    """Yield the commands that revoke the signers of removed members."""
+def revocations_of(registry: Registry, member_ids: Collection[int], reason: str) -> Iterator[PutItem]:
+    """Yield the commands that revoke the signers of some members."""
     for signer in registry.all("signer"):
-        if signer.value.member_id in removed_ids and registry.get("revocation", signer.key) is None:
+        if signer.value.member_id in member_ids and registry.get("revocation", signer.key) is None:
             # Every member encodes this message; one string has the same bytes in every version of protobuf.
             data = registry_pb2.Revocation(key_id=signer.key).SerializeToString()
-            yield PutItem(Origin(owner="consensus", reason="the node was removed"), "revocation", signer.key, data)
+            yield PutItem(Origin(owner="consensus", reason=reason), "revocation", signer.key, data)
 
 
 def trusted_signers(registry: Registry, member_ids: Collection[int]) -> dict[str, registry_pb2.NodeSigner]:

@@ -1,0 +1,62 @@
+"""Private keys as a backup has them: encrypted with a passphrase.
+
+A file is a salt, a nonce, and the content under AES-256-GCM with a key from scrypt. Encrypted PKCS #8 would be a
+standard format, but `cryptography` derives its key with 2,048 rounds of PBKDF2, which does not slow guessing down.
+"""
+
+from __future__ import annotations
+
+import secrets
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
+
+from services.ctl.failure import CtlError, Exit
+from services.shared.runtime.values import read_secret
+
+SUFFIX: Final = ".encrypted"
+_SALT: Final = 16
+_NONCE: Final = 12
+_SHORTEST_PASSPHRASE: Final = 12
+
+PassphraseOption = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="File with the passphrase of the private keys.", dir_okay=False)
+]
+
+
+def read_passphrase(file: Path) -> str:
+    """Return the passphrase in a file, or raise `CtlError`."""
+    try:
+        passphrase = read_secret(file)
+    except (OSError, ValueError) as error:
+        raise CtlError(f"--passphrase-file: {error}", Exit.USAGE) from None
+    if len(passphrase) < _SHORTEST_PASSPHRASE:
+        raise CtlError(f"--passphrase-file: {file} has fewer than {_SHORTEST_PASSPHRASE} characters", Exit.USAGE)
+    return passphrase
+
+
+def has_private_key(file: Path) -> bool:
+    """Return whether a file has a key in PEM, or the name of a binary one; raise `OSError`."""
+    return file.suffix in (".key", ".p12", ".pfx") or b"PRIVATE KEY-----" in file.read_bytes()
+
+
+def encrypt(content: bytes, passphrase: str) -> bytes:
+    salt, nonce = secrets.token_bytes(_SALT), secrets.token_bytes(_NONCE)
+    return salt + nonce + _cipher(passphrase, salt).encrypt(nonce, content, None)
+
+
+def decrypt(data: bytes, passphrase: str) -> bytes:
+    """Return the content, or raise `ValueError`."""
+    try:
+        return _cipher(passphrase, data[:_SALT]).decrypt(data[_SALT : _SALT + _NONCE], data[_SALT + _NONCE :], None)
+    except (InvalidTag, ValueError):
+        raise ValueError("the passphrase is wrong, or a key is damaged; nothing was changed") from None
+
+
+def _cipher(passphrase: str, salt: bytes) -> AESGCM:
+    # The parameters that OWASP recommends: 128 MiB, and a third of a second.
+    return AESGCM(Scrypt(salt, length=32, n=2**17, r=8, p=1).derive(passphrase.encode()))
