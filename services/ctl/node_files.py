@@ -26,12 +26,11 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.privileges import accounts_script
 from services.shared.runtime.certificates import (
-    FIRST_MEMBER_ID,
     NODE_LIFETIME,
     NodeKeys,
     Signer,
+    key_id,
     key_pem,
-    member_id_of,
     names_in,
     new_key,
     private_key,
@@ -43,6 +42,7 @@ from services.shared.runtime.enrollment import Enrollment
 from services.shared.runtime.nodes import DEFAULT_BASE_PORT, NodeAddress
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
 from services.shared.runtime.roles import Grant, Role
+from services.shared.runtime.trust import FIRST_MEMBER_ID, member_id_of
 from services.shared.runtime.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
 
 _OF_ONE_NODE: Final = (
@@ -144,7 +144,7 @@ class NodeFiles:
         It is derived from a key there: a repeated command finds the same id, and an emptied directory gets a new one.
         """
         file = self.keys.signer_key
-        return member_id_of(read_key(file).public_key()) if file.exists() else 0
+        return member_id_of(key_id(read_key(file).public_key())) if file.exists() else 0
 
     def create_directories(self) -> None:
         for directory in (self.config_file.parent, self.data_dir, self.keys.directory):

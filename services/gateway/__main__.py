@@ -43,10 +43,10 @@ async def serving(settings: GatewaySettings, trust: TrustSource) -> AsyncIterato
     """Serve in the running loop, and yield the port.
 
     Raises:
-        UnsafeListener: Off loopback without TLS.
+        UnsafeListener: Off loopback without TLS, or a certificate is unusable.
         OSError: The address is in use, or does not belong to this host.
     """
-    problem = settings.listener_problem(settings.listen)
+    problem = settings.listener_problem(settings.listen) or trust.problem
     if problem:
         raise UnsafeListener(problem)
     listener = HttpListener(settings, settings.listen)
@@ -91,7 +91,7 @@ async def serve(settings: GatewaySettings) -> int:
         async with serving(settings, TrustFollower(settings.consensus_endpoint, settings)) as port:
             log.info("gateway.serving", extra={"port": port})
             await stop.wait()
-    except (UnsafeListener, OSError, ValueError) as error:
+    except (UnsafeListener, OSError) as error:
         sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
         return EXIT_CONFIG
     log.info("gateway.stopped")

@@ -21,12 +21,13 @@ from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
 
 from services.gateway import wrong_tokens
 from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
-from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id, member_id_of, signer_record
+from services.shared.runtime.certificates import AGENT, NodeKeys, PublicKey, key_id, signer_record
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
 from services.shared.runtime.roles import Grant
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import parse_error
+from services.shared.runtime.trust import member_id_of
 
 log = logging.getLogger(__name__)
 
@@ -118,7 +119,7 @@ class Enrollments:
         if signer is None:
             return Enrollment(b"", config, files), {}
         chain = signer.sign_signer(key, now)
-        return Enrollment(chain, config, files), {"signer": signer_record(chain, node, member_id_of(key))}
+        return Enrollment(chain, config, files), {"signer": signer_record(chain, node, member_id_of(key_id(key)))}
 
     async def keep_certificate(self) -> None:
         """Renew the certificate of this node until cancelled; return at once if it comes from another PKI."""

@@ -41,7 +41,8 @@ from services.consensus.core.state.registry import (
 from services.shared.registry.policy import invalid_fields
 from services.shared.registry.settings import objection_to
 from services.shared.runtime.errors import InvalidField, parse_all
-from services.shared.runtime.roles import ROLE_URI, Grant, typed
+from services.shared.runtime.roles import ROLE_URI, Grant, Role, carried, typed
+from services.shared.runtime.trust import member_id_of
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.requests import SERVER_FIELDS, fields_from_request, key_from_request, words_from_request
 
@@ -271,7 +272,13 @@ def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
 def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, stored: Item) -> PutItem:
     """Return the command that binds a join token to a key, or raise `InvalidField`."""
     token = pb.JoinToken.FromString(stored.data)
-    token.key_id = text_from_request(request.key_id, "key_id")
+    _check_digest(request.key_id, "key_id")
+    token.key_id = request.key_id
+    if (kind := request.WhichOneof("issued")) and getattr(request, kind).key_id != request.key_id:
+        raise InvalidField(f"{kind}.key_id", "is not the key for which the token is redeemed")
+    # A stolen node could otherwise attach a second signer to another member, which would outlast its own removal.
+    if kind == "signer" and request.signer.member_id != member_id_of(request.key_id):
+        raise InvalidField("signer.member_id", "is not the one that follows from the key")
     origin, data = (
         Origin(uuid_from_request(request.request_id, "request_id"), stored.owner),
         token.SerializeToString(deterministic=True),
@@ -289,6 +296,8 @@ def record_from_request(issued: pb.IssuedCertificate | pb.NodeSigner, origin: Or
         )
         return PutItem(origin, "signer", issued.key_id, signer.SerializeToString(deterministic=True))
     names = _patterns(issued.names, "names")
+    if [grant.role is Role.NODE for grant in carried(map(typed, names))] != [False]:
+        raise InvalidField("names", "must contain the role of a user or an agent")
     certificate = pb.IssuedCertificate(key_id=issued.key_id, names=names, issuer_key_id=issued.issuer_key_id)
     data, end_ms = certificate.SerializeToString(deterministic=True), _time_ms(issued.expire_time, "expire_time")
     return PutItem(origin, "certificate", issued.key_id, data, end_ms=end_ms)

@@ -43,8 +43,6 @@ _AUTHORITY_LIFETIME: Final = timedelta(days=30 * 365)
 _CLOCK_SKEW: Final = timedelta(hours=1)
 """Certificates are valid from this long before their creation, for hosts whose clocks are slow."""
 
-FIRST_MEMBER_ID: Final = 1
-
 PrivateKey = ec.EllipticCurvePrivateKey
 PublicKey = ec.EllipticCurvePublicKey
 
@@ -75,11 +73,6 @@ def read_key(file: Path) -> PrivateKey:
 def key_id(key: CertificatePublicKeyTypes) -> str:
     """Return the SHA-256 of a public key, in hexadecimal digits."""
     return hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
-
-
-def member_id_of(signer_key: PublicKey) -> int:
-    """Return the member id of a node that joins with a signing key."""
-    return max(int(key_id(signer_key)[:12], 16), FIRST_MEMBER_ID + 1)
 
 
 def signer_record(chain: bytes, node: str, member_id: int) -> registry_pb2.NodeSigner:

@@ -82,7 +82,7 @@ _OPTIONS: Final = (
 
 
 class UnsafeListener(Exception):
-    """A listener on another address than loopback without TLS."""
+    """A listener on another address than loopback without TLS, or one with unusable certificates."""
 
 
 def unwrap(error: BaseException) -> BaseException:
@@ -260,10 +260,10 @@ class GrpcServer:
         """Bind a listener and return its port; wait up to two seconds for an address that is in use.
 
         Raises:
-            UnsafeListener: Off loopback without TLS and without `allow_plaintext`.
+            UnsafeListener: Off loopback without TLS and without `allow_plaintext`, or a certificate is unusable.
             RuntimeError: The address is in use, or does not belong to this host.
         """
-        problem = self._settings.listener_problem(host_port)
+        problem = self._settings.listener_problem(host_port) or self._trust.problem
         if problem:
             raise UnsafeListener(problem)
         await_free(host_port)

@@ -70,7 +70,12 @@ class GroupIssuers:
         self._distrusted = self._revoked | frozenset(state.former_signer_key_ids)
         self._recorded = {record.key_id: frozenset(record.names) for record in state.certificates}
         self._has_signers = bool(own.signer_chain or state.signers or state.former_signer_key_ids)
-        signers = [certificate for signer in state.signers for certificate in _parsed(signer.certificate)]
+        signers = [
+            certificate
+            for signer in state.signers
+            for certificate in _parsed(signer.certificate)[:1]
+            if _key_id_in(signer.certificate) == signer.key_id  # Otherwise no revocation would name its key.
+        ]
         of_group = {certificate.issuer for certificate in own.signer_chain}
         others = (authority for authority in own.authorities if authority.subject not in of_group)
         self._trusted = [

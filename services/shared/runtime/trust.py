@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
-from typing import Protocol
+from typing import Final, Protocol
 
 from primacy.consensus.v1 import registry_pb2, state_pb2
 
@@ -20,6 +20,8 @@ from services.shared.runtime.callers import Caller, CallerCredentials
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.identification import Identity
 from services.shared.runtime.roles import Grant, Role, carried, typed
+
+FIRST_MEMBER_ID: Final = 1
 
 
 @dataclass
@@ -50,6 +52,11 @@ class TrustOutdated(DomainError):
             "this node has no contact with a leader, so it cannot tell whether the caller's access was revoked; "
             "call another node, or run the command as root on this one"
         )
+
+
+def member_id_of(signer_key_id: str) -> int:
+    """Return the member id of a node that joins with a signing key."""
+    return max(int(signer_key_id[:12], 16), FIRST_MEMBER_ID + 1)
 
 
 def token_digest(token: str) -> str:

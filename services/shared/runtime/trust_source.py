@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -30,14 +30,21 @@ class TrustSource:
 
     Attributes:
         current: No change of more than some seconds ago is missing. Otherwise other callers than this node only read.
+        problem: Why the certificates of this node cannot be read, so that nothing may be served; empty = they can.
     """
 
     def __init__(self, settings: ServiceSettings, *, follows_chains: bool = False) -> None:
-        """Read the certificates of this node, or raise `OSError` or `ValueError`; see `GroupIssuers`."""
+        """Read the certificates of this node; see `GroupIssuers` for `follows_chains`."""
         self.current = True
         self._node_names = settings.tls_node_names
         self._follows_chains = follows_chains
-        self._read_own = _own_certificates(settings) if settings.tls_enabled else lambda: None
+        self.problem = ""
+        self._read_own: Callable[[], OwnCertificates | None] = lambda: None
+        if settings.tls_enabled:
+            try:
+                self._read_own = _own_certificates(settings)
+            except (OSError, ValueError) as error:
+                self.problem = f"tls.cert_file or tls.ca_file has no usable certificate: {error}"
         self._own = self._read_own()
         self._read_again_at = monotonic_s() + _REREAD_S
         self.update(state_pb2.TrustState())

@@ -130,7 +130,13 @@ class Api:
     def _displayed_verdicts(self) -> dict[str, str]:
         def get(path: str) -> http.client.HTTPResponse:
             self._connection.request("GET", path)
-            return self._connection.getresponse()
+            response = self._connection.getresponse()
+            if (
+                response.status == http.HTTPStatus.SERVICE_UNAVAILABLE
+                and b"no contact with a leader" in response.peek()
+            ):
+                raise NodeUnavailable(f"{self._address}{path}: it has not caught up since its start")
+            return response
 
         with self._lock, self._client.entered(), contextlib.closing(self._connection):
             try:

@@ -19,7 +19,7 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import key_id, read_key
 from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
+from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener
 from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.status import RemoteError, parse_error
@@ -205,6 +205,13 @@ async def test_node_that_may_have_missed_a_revocation_lets_only_itself_change_an
         trust.update(None)  # As after a restart.
         assert (await refused(read())).reason == "TRUST_OUTDATED"
         await stub(port, own).ClearNames(clear)
+
+
+async def test_server_does_not_start_with_a_damaged_certificate(tmp_path: Path) -> None:
+    own = Authority(tmp_path).issue("node1")
+    own.cert.write_text("damaged")
+    with pytest.raises(UnsafeListener, match="no usable certificate"):
+        GrpcServer(settings_of(own), "discovery.primacy", {}, []).listen("127.0.0.1:0")
 
 
 async def test_request_is_not_decoded_for_a_caller_without_the_role(tmp_path: Path) -> None:

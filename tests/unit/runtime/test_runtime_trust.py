@@ -139,3 +139,10 @@ def test_only_what_a_member_signed_or_the_group_recorded_is_accepted(
 def test_node_with_a_signer_but_no_state_trusts_no_chain_to_the_root() -> None:
     assert not is_accepted(signed(FOUNDER), follows_chains=True, state=TrustState())
     assert is_accepted(signed(STOLEN), follows_chains=False, state=TrustState(), own=()), "another PKI"
+
+
+def test_record_of_a_signer_counts_only_for_its_own_key() -> None:
+    further = admitted_by(STOLEN)
+    record = signer_record(further.chain[0].public_bytes(Encoding.PEM), "db-c", 3)
+    record.key_id = id_of(MEMBER)
+    assert not is_accepted(signed(further), follows_chains=False, state=TrustState(signers=[record]))
