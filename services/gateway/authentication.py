@@ -27,6 +27,7 @@ from services.gateway import wrong_tokens
 from services.gateway.http import Request
 from services.gateway.listener import Connection
 from services.gateway.settings import GatewaySettings
+from services.shared.runtime import status
 from services.shared.runtime.callers import Caller, CallerCredentials
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.identification import ANONYMOUS, Identity, LoopbackIdentities
@@ -118,6 +119,7 @@ class Authentication:
             self._wrong_tokens.note_wrong(shown.host, digest)
             raise Unauthenticated(str(error)) from None
         except CertificateRefused as error:
+            log.warning("certificate.refused", extra={"address": shown.address, "problem": status.shown(str(error))})
             raise Unauthenticated(str(error)) from None
         except TrustOutdated as error:
             raise Unauthenticated(str(error), 503) from None

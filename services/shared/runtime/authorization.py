@@ -30,7 +30,8 @@ from services.shared.runtime.identification import UNKNOWN, address_of, identity
 from services.shared.runtime.interceptors import HandlerInterceptor, behaviour_name
 from services.shared.runtime.roles import REQUIRED, Role
 from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.trust import TrustOutdated
+from services.shared.runtime.status import shown
+from services.shared.runtime.trust import CertificateRefused, TrustOutdated
 from services.shared.runtime.trust_source import TrustSource
 from services.shared.topology.requests import SERVER_FIELDS, key_from_request
 
@@ -122,8 +123,10 @@ class AuthorizationInterceptor(HandlerInterceptor):
         trust, now = self._source.trust(), utc_now()
         try:
             return trust.caller_of(credentials, now)
-        except DomainError:
+        except DomainError as error:
             set_caller(trust.sender_of(credentials, now))
+            if isinstance(error, CertificateRefused):
+                log.warning("certificate.refused", extra={"address": credentials.address, "problem": shown(str(error))})
             raise
 
     def _admit(self, method: str, credentials: CallerCredentials) -> None:
