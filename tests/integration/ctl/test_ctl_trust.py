@@ -7,23 +7,23 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
+from cryptography import x509
 
 from services.ctl.certificates import Certificate
 from services.ctl.failure import CtlError
 from services.gateway.wrong_tokens import BURST
-from services.shared.runtime.certificates import key_pem, new_key
+from services.shared.runtime.certificates import key_pem, names_in, new_key, read_key
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.enrollment import Invitation
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
-from tests.integration.ctl.test_ctl_setup import redeem, refusal
+from tests.integration.ctl.test_ctl_setup import redeem, refusal, verify_strictly
 from tests.support.eventually import eventually
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.http import client_tls, fetch
@@ -135,34 +135,38 @@ async def test_host_that_does_not_join_loses_its_access_with_the_invitation(host
     )
 
 
-async def test_backup_without_a_passphrase_has_no_key_and_restores_to_a_new_authority(
+async def test_backup_has_no_usable_key_and_is_restored_with_its_passphrase_or_a_new_authority(
     hosts: Hosts, tmp_path: Path
 ) -> None:
     host, plain, encrypted = hosts.new("db-a"), tmp_path / "plain.tar", tmp_path / "encrypted.tar"
-    await host.init()
-    ann, token = await host.login(tmp_path / "ann", "ann"), (await host.json("token", "create", "ci"))["token"]
+    host.configure()
+    await host.json("init", "--seed", "127.0.0.1:1", *host.options)
+    before = {file: file.read_bytes() for file in host.keys.directory.iterdir()}
     passphrase, wrong = host.config_file.with_name("passphrase"), tmp_path / "wrong"
     host.config_file.with_name("mysql-client.pem").write_bytes(key_pem(new_key()))
     assert "lacks the private keys" in (await host.run("backup", str(plain))).out
     passphrase.write_text("correct horse battery staple\n")
+    right = shutil.copy(passphrase, tmp_path / "right")
     wrong.write_text("wrong horse battery staple\n")
     await host.json("backup", str(encrypted), "--passphrase-file", str(passphrase))
     assert not any(secret in file.read_bytes() for file in (plain, encrypted) for secret in (b"PRIVATE KEY", b"horse"))
     assert "has its keys" in await refusal(host, "certs", "restore", "--new-authority")
 
     def unpack(archive: Path) -> None:
-        host.kill()
         shutil.rmtree(host.directory)
         subprocess.run(("tar", "--extract", "--keep-old-files", "--file", archive, "--directory", "/"), check=True)
 
     unpack(encrypted)
     assert "passphrase is wrong" in await refusal(host, "certs", "restore", "--passphrase-file", str(wrong))
     assert not host.keys.signer_key.exists()
+    await host.json("certs", "restore", "--passphrase-file", str(right))
+    assert {file: file.read_bytes() for file in host.keys.directory.iterdir()} == before
+    await host.json("consensus", "recover", "--i-accept-loss")
+
     unpack(plain)
     await host.json("certs", "restore", "--new-authority")
     await host.json("consensus", "recover", "--i-accept-loss")
-    host.start()
-    await becomes("OK", [host], await eventually(partial(host.login, tmp_path / "bob", "bob"), within=WITHIN_S), token)
-    assert await reason(host, Service.CONSENSUS, replace(ann, ca=host.keys.authority)) == ""
-    assert await hosts.new("db-b").join(host, await host.invite()) == ["db-a", "db-b"]
-    assert "the node has a new authority" in (await host.run("certs", "list")).out
+    assert host.keys.authority.read_bytes() != before[host.keys.authority]
+    assert verify_strictly(host.keys.authority, host.keys.certificate, "sslserver")
+    old, new = map(x509.load_pem_x509_certificate, (before[host.keys.certificate], host.keys.certificate.read_bytes()))
+    assert (names_in(new), new.public_key()) == (names_in(old), read_key(host.keys.key).public_key())

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import uuid
+from datetime import timedelta
+from typing import Any
 
 import pytest
+from cryptography import x509
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import state_pb2
 
@@ -14,7 +17,10 @@ from services.consensus.core.state.commands import Command, Origin
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.registry import Item
 from services.consensus.core.state.trust import key_objection, trusted_signers
+from services.shared.runtime.certificates import Signer, key_id, new_key, signer_record
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.roles import Grant
 from services.shared.runtime.trust import member_id_of
 
 KEY, DIGEST = "ab" * 32, "cd" * 32
@@ -79,3 +85,19 @@ def test_no_certificate_of_a_node_outlasts_its_signer(roles: list[str]) -> None:
     certificate = pb.IssuedCertificate(key_id=KEY, names=["db-a", *(f"primacy:role:{role}" for role in roles)])
     with pytest.raises(InvalidField, match="role of a user"):
         record_from_request(certificate, Origin())
+
+
+def test_what_a_node_signs_can_be_recorded() -> None:
+    root, key, now = new_key(), new_key().public_key(), utc_now()
+    signer = Signer(root, x509.load_pem_x509_certificates(Signer.root_certificate(root, now)))
+    user = signer.sign("ann", key, now, timedelta(days=1), (), Grant.parse("operator@shop [ab]*"))
+    records = [{"certificate": signer.record(chain)} for chain in (user, signer.sign_agent(["db1", "::1"], key, now))]
+    issued: list[dict[str, Any]] = [
+        *records,
+        {"signer": signer_record(signer.sign_signer(key, now), "db-b", member_id_of(key_id(key)))},
+    ]
+    for fields in issued:
+        request = state_pb2.RedeemJoinTokenRequest(request_id=str(uuid.uuid4()), key_id=key_id(key), **fields)
+        machine = Machine()
+        assert isinstance(apply(machine, redeem_from_request(request, invite(machine))), Item)
+        assert isinstance(apply(machine, record_from_request(next(iter(fields.values())), Origin())), Item)
