@@ -253,6 +253,8 @@ class Channel:
         self.read_position = position
         if self.sql_state is ThreadState.ON and not self._server.data.relay_log and not self._is_committing:
             self.executed_position = position
+            if self.received is not None and self.received.server_id == self._server.server_id:
+                self._server.data.replicated = self.received  # MariaDB skips its own transactions, but counts them.
 
     # The applier.
 
