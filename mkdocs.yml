@@ -75,6 +75,7 @@ nav:
       - concepts/health.md
       - concepts/analysis.md
       - concepts/consensus-proof.md
+      - Simulator: concepts/simulator.md
       - Random faults: concepts/faults.md
       - concepts/benchmarks.md
   - Reference:

@@ -195,6 +195,22 @@ class Plan:
         return not self.overlaps and (harmless or self.fault == Fault(Action.KILL, secondary=True))
 
 
+ONLY_SIMULATED: Final = frozenset(
+    {
+        Action.KILL_IN_TRANSACTION,
+        Action.STALL_LINK,
+        Action.RETURN_EMPTY,
+        Action.RETURN_FROM_SNAPSHOT,
+        Action.RETURN_ELSEWHERE,
+        Action.RECOVERIES_OFF,
+        Action.DOWNTIME,
+        Action.RESTART_IN_DOWNTIME,
+        Action.PROMOTE_WITHOUT_NODES,
+        Action.MOVE_TO_OTHER_CLUSTER,
+        Action.SPLIT,
+    }
+)
+"""Actions that no round on real servers has."""
 POLICIES: Final = dict.fromkeys(Policy, 1) | {Policy.DEFAULT: 14, Policy.LOSSLESS: 3}
 _MAIN: Final = {
     Fault(Action.KILL): 9,

@@ -330,15 +330,18 @@ class Checker:
 
     # After the faults.
 
-    def check_reopened(self, cluster: Cluster) -> None:
-        """A primary that is read-only only because it has restarted, and has lost nothing, needs no operator."""
+    def is_left_closed(self, cluster: Cluster) -> bool:
+        """Return whether a primary is read-only only because it has restarted, and has lost nothing."""
         primary = cluster.published
         if primary is not cluster.rightful or not self._may_act_on(primary) or cluster.lacking_on(primary):
-            return
+            return False
         has_rival = any(member.admits(Account.APPLICATION) for member in cluster.members if member.runs)
         is_intact = primary not in cluster.strays and not cluster.destroyed and not primary.has_lost_data
-        if primary.runs and primary.origin is Origin.START and is_intact and not has_rival:
-            self.violate(Violation.NOT_REOPENED, f"{primary} is still read-only from its restart")
+        return primary.runs and primary.origin is Origin.START and is_intact and not has_rival
+
+    def check_reopened(self, cluster: Cluster) -> None:
+        if self.is_left_closed(cluster):
+            self.violate(Violation.NOT_REOPENED, f"{cluster.published} is still read-only from its restart")
 
     def check_whole(self, cluster: Cluster) -> None:
         """After the remedies, the cluster is whole, and has every write that it owes."""

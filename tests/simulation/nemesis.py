@@ -52,6 +52,10 @@ class Nemesis:
         self._released = asyncio.Event()
         self._title = ""
 
+    @property
+    def is_kill(self) -> bool:
+        return self._event.fault.action is Action.KILL
+
     def release(self) -> None:
         """Let the fault end now."""
         self._released.set()
@@ -286,6 +290,7 @@ class Nemesis:
             replica = self._fleet.add_server(InstanceSpec(name, self._chance.choice(SITES), source="p"))
             self._cluster.members.append(replica)
             self._become_clone(replica, primary)
+            await self._primacy.insist(f"discover {replica.key}")
 
     def _become_clone(self, server: Server, donor: Server) -> None:
         server.kill()
@@ -312,10 +317,10 @@ class Nemesis:
             await self.held()
 
     async def restart_in_downtime(self, server: Server) -> None:
-        """Restart it, and end its downtime as soon as it responds."""
+        """Restart it, now and then without its volume, and end its downtime as soon as it responds."""
         async with self._hands_off(f"downtime begin {server.key}", f"downtime end {server.key}") as has_begun:
             if has_begun:
-                await self.shut_down(server)
+                await self._chance.choice((self.shut_down, self.shut_down, self.return_empty))(server)
                 self._changed()
                 await asyncio.sleep(self._chance.choice((0.06, 0.3)))
 

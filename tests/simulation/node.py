@@ -104,7 +104,9 @@ class Node:
     @property
     def leads(self) -> bool:
         """Whether its recovery holds the lease."""
-        return self.runs(Service.RECOVERY) and self.recovery is not None and self.recovery.holder.live
+        if not self.runs(Service.RECOVERY) or (recovery := self.recovery) is None:
+            return False
+        return self.processes[Service.RECOVERY].evaluate(lambda: recovery.holder.live)
 
     def start(self) -> None:
         """Start the services that do not run."""

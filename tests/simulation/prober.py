@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from datetime import timedelta
+from functools import partial
 
 from services.discovery.core import rewinds
 from services.discovery.core.commit_progress import CommitProgress
@@ -75,7 +77,7 @@ class ModelProber:
             if is_fresh:
                 raise
             return await self._read(key, depth, deadline_s)
-        self._sessions[key], session.on_end = session, lambda: self._signal(key, server)
+        self._sessions[key], session.on_end = session, partial(copy_context().run, self._signal, key, server)
         return instance
 
     def _signal(self, key: InstanceKey, server: Server) -> None:

@@ -28,7 +28,7 @@ from tests.simulation.model.world import World
 T = TypeVar("T")
 
 _CONNECT_S: Final = 2.0
-_WORK_S: Final = 0.15
+_WORK_S: Final = 0.25
 _CODES: Final = grpc.StatusCode
 
 
@@ -56,9 +56,14 @@ class Process:
         task.add_done_callback(self._tasks.pop)
         return task
 
+    def evaluate(self, call: Callable[[], T]) -> T:
+        """Return the result of a call that reads the clocks of this process."""
+        return self._context.copy().run(call)
+
     def kill(self) -> None:
         """End it as SIGKILL does: whatever its tasks do while they are cancelled reaches no other process."""
         self.is_alive = False
+        self.world.loop.ended.add(self)
         for call in list(self.calls):
             call.break_at(self)
         for task in self._tasks:

@@ -15,6 +15,7 @@ from typing import Final
 
 import grpc
 
+from services.shared.runtime.system import SYSTEM
 from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation
 from tests.simulation.coverage import Coverage
@@ -26,10 +27,11 @@ from tests.simulation.processes import Process
 from tests.simulation.scenario import Scenario
 from tests.simulation.workstation import alternatives
 
-_SETTLE_S: Final = 30.0
-_QUIET_S: Final = 4.0
+_SETTLE_S: Final = 25.0
+_QUIET_S: Final = 3.0
 """A cluster has settled when it has been whole for this long; a primary is probed every second."""
-_REMEDY_S: Final = 8.0
+_REMEDY_S: Final = 6.0
+_REOPEN_S: Final = 20.0
 _MOST_REMEDIES: Final = 10
 _NO_OUTPUT: Final = logging.NullHandler()
 _PLAIN: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message"}
@@ -78,6 +80,7 @@ def shrink(outcome: Outcome, violation: Violation) -> Outcome:
 async def _play(scenario: Scenario, verbose: bool) -> Outcome:
     fleet = Fleet(scenario)
     world, checker = fleet.world, fleet.checker
+    SYSTEM.set(Process(world, {}, "world"))  # Code that runs outside every process must not reach the real one either.
     with _logs_in(world, logging.INFO if verbose else logging.ERROR):
         phases = world.spawn(_run_phases(fleet))
         phases.add_done_callback(lambda _: world.changed())
@@ -113,12 +116,23 @@ async def _inject_faults(fleet: Fleet) -> None:
     await asyncio.sleep(scenario.last_pause_s)
     for rank, nemesis, task in sorted(running, key=lambda entry: entry[0]):
         if not task.done():
+            if nemesis.is_kill and all(other is task or other.done() for _, _, other in running):
+                await _await_reopening(fleet)
             nemesis.release()
-            await asyncio.sleep((0.05, 2, 9)[int(rank * 3000) % 3])
+            await asyncio.sleep((0.05, 1.5, 6)[int(rank * 3000) % 3])
     await asyncio.wait([task for _, _, task in running] or [world.spawn(asyncio.sleep(0))])
     for server in world.servers:  # As a supervisor does after a kill by an agent.
         server.start()
     world.note("all faults have ended")
+
+
+async def _await_reopening(fleet: Fleet) -> None:
+    """Check that a restarted primary does not wait for a server that is down: that one might never return."""
+    cluster = fleet.clusters[0]
+    if cluster.published is not None and cluster.published.flushes:
+        await fleet.world.until(lambda: not fleet.checker.is_left_closed(cluster), _REOPEN_S)
+        if not fleet.checker.open_recoveries:
+            fleet.checker.check_reopened(cluster)
 
 
 def _is_whole(fleet: Fleet) -> bool:

@@ -14,7 +14,8 @@ from services.shared.topology.server import Flavor
 from tests.faults.plan import POLICIES, Action, Agents, Fault, Policy, weighted
 from tests.support.sites import Layout, OptionFile, SemiSync
 
-_PAUSES_S: Final = (0.01, 0.05, 0.3, 2, 2, 9, 15)
+_PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
+_CASCADE_EVERY: Final = 10
 _TOPOLOGIES: Final = {
     "p@dc1 -> r1@dc2 r2@dc3": 10,
     "p@dc1 -> r1@dc2": 3,
@@ -81,7 +82,13 @@ FAULTS: Final = (
     *(Fault(action) for action in _OF_PRIMARY),
     *(Fault(action, secondary=True) for action in _OF_REPLICA),
 )
-_FREQUENT: Final = (Action.SWITCHOVER, Action.PROMOTE_BY_SQL, Action.POWER_CUT, Action.HANG, Action.DOWNTIME)
+_FREQUENT: Final = (
+    Action.PROMOTE_BY_SQL,
+    Action.POWER_CUT,
+    Action.VANISH,
+    Action.KILL_AND_RESTART,
+    Action.RESTART_IN_DOWNTIME,
+)
 """Actions that move or hide a role. Most faults of the product need one of them, so more seeds have them."""
 
 
@@ -175,8 +182,8 @@ def draw(seed: int) -> Scenario:
     weights = {fault: weight for fault, weight in _COMMON.items() if sometimes(0.85)}
     for fault in FAULTS[len(_COMMON) :]:
         is_possible = agents is not Agents.NONE or not fault.action.endswith("_agent")
-        if is_possible and sometimes(0.35 if fault.action in _FREQUENT else 0.1):
-            weights[fault] = 3
+        if is_possible and sometimes(0.35 if fault.action in _FREQUENT else 0.08):
+            weights[fault] = 5
     events = tuple(
         Event(
             weighted(chance, weights or _COMMON),
@@ -184,8 +191,13 @@ def draw(seed: int) -> Scenario:
             pause_s() if sometimes(0.5) else None,
             chance.getrandbits(32),
         )
-        for _ in range(chance.randint(1, 6))
+        for _ in range(chance.randint(1, 5))
     )
+    if seed % _CASCADE_EVERY == 0:
+        events = _cascade(random.Random(f"cascade {seed}"))
+    if sometimes(0.5):  # Most clusters in production have had another primary before.
+        switchover = Event(Fault(Action.SWITCHOVER, secondary=True), 0, None, chance.getrandbits(32))
+        events = (switchover, replace(events[0], pause_s=events[0].pause_s + 1.5), *events[1:])
     return Scenario(
         seed,
         layout,
@@ -194,10 +206,23 @@ def draw(seed: int) -> Scenario:
         agents=agents,
         upgraded=weighted(chance, {(): 8, ("r1",): 1, ("r1", "r2"): 1}),
         filtered=("r2",) if sometimes(0.05) else (),
-        has_stale_clients=sometimes(0.6),
-        flaps=sometimes(0.5),
+        has_stale_clients=sometimes(0.75),
+        flaps=sometimes(0.65),
         wan_delay_s=weighted(chance, {0.0: 6, 0.002: 2, 0.02: 2}),
-        last_pause_s=chance.choice((pause_s(), 16.0)),
+        last_pause_s=chance.choice((pause_s(), pause_s(), 16.0)),
+    )
+
+
+def _cascade(chance: random.Random) -> tuple[Event, ...]:
+    """Return kills that follow each other before the earlier victims are back, which then return in any order."""
+    return tuple(
+        Event(
+            Fault(Action.KILL, secondary=chance.random() < 0.35),
+            chance.uniform(0.1, 3),
+            chance.choice((None, chance.uniform(2, 9))),
+            chance.getrandbits(32),
+        )
+        for _ in range(chance.randint(3, 4))
     )
 
 

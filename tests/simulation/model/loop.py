@@ -51,6 +51,8 @@ class VirtualLoop:
 
     def __init__(self) -> None:
         self.now_s = START_S
+        self.ended: set[object] = set()
+        """Owners that were killed. Their timers still fire, into objects that are closed."""
         self._ready: deque[Handle] = deque()
         self._timers: list[tuple[float, int, Handle]] = []
         self._numbers = itertools.count()
@@ -100,7 +102,7 @@ class VirtualLoop:
         return owner in self._held
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
-        """Run callbacks in the order of their times, and of their creation; an exception in one is raised."""
+        """Run callbacks in the order of their times, and of their creation; raise the exception of a living owner."""
         ready, timers, held = self._ready, self._timers, self._held
         while ready or not is_done():
             if not ready:
@@ -116,7 +118,11 @@ class VirtualLoop:
                 if held and (owner := handle.context.get(OWNER)) in held:
                     held[owner].append(handle)
                 elif handle.callback is not None:
-                    handle.context.run(handle.callback, *handle.arguments)
+                    try:
+                        handle.context.run(handle.callback, *handle.arguments)
+                    except Exception:
+                        if handle.context.get(OWNER) not in self.ended:
+                            raise
                 if not ready:
                     break
             else:

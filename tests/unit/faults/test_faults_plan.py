@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.faults.nemesis import Nemesis
-from tests.faults.plan import LAYOUTS, Action, Policy, draw, layout_of, series, with_agents
+from tests.faults.plan import LAYOUTS, ONLY_SIMULATED, Action, Policy, draw, layout_of, series, with_agents
 
 SEEDS = range(200)
 
@@ -14,13 +14,14 @@ def test_seed_always_gives_the_same_round() -> None:
 
 def test_200_rounds_cover_every_action_policy_and_layout() -> None:
     plans = [with_agents(draw(seed)) for seed in SEEDS]
-    assert {fault.action for plan in plans for fault in (*plan.background, plan.fault, *plan.overlaps)} == set(Action)
+    actions = {fault.action for plan in plans for fault in (*plan.background, plan.fault, *plan.overlaps)}
+    assert actions == set(Action) - ONLY_SIMULATED
     assert {plan.policy for plan in plans} == set(Policy)
     assert set(map(layout_of, SEEDS)) == set(LAYOUTS)
 
 
 def test_every_action_can_be_injected() -> None:
-    assert [action for action in Action if not hasattr(Nemesis, action)] == []
+    assert {action for action in Action if not hasattr(Nemesis, action)} == ONLY_SIMULATED
 
 
 def test_no_round_both_requires_and_forbids_a_failover() -> None:

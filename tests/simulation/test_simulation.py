@@ -1,0 +1,57 @@
+"""The fixed seeds of `make test`. `make simulate` searches with others."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.faults.claims import Violation
+from tests.simulation.rounds import play
+from tests.simulation.scenario import draw
+
+pytestmark = pytest.mark.quick
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+def test_a_round_has_no_violation(seed: int) -> None:
+    outcome = play(draw(seed))
+
+    assert not outcome.violations, outcome.report()
+
+
+def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -> None:
+    other = subprocess.run(
+        [sys.executable, "-m", "tests.simulation", "--replay", "2"],
+        env=os.environ | {"PYTHONHASHSEED": "12345"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert other.stdout.endswith(f"digest {play(draw(2)).digest}\n"), other.stderr
+
+
+def known(seed: int, violation: Violation, fault: str) -> object:
+    return pytest.param(seed, violation, marks=pytest.mark.xfail(reason=fault, strict=True, raises=AssertionError))
+
+
+@pytest.mark.parametrize(
+    ("seed", "violation"),
+    [
+        known(600, Violation.NOT_REOPENED, "a promoted server that restarts waits for the former primary"),
+        known(48, Violation.COPY_DISCARDS_WRITES, "a primary restarts empty in a downtime, and its replica is rebuilt"),
+        known(28, Violation.REWOUND_WRITER, "a primary that restarts empty and writable stays the primary"),
+        known(113, Violation.COPY_DISCARDS_WRITES, "every remedy destroys a branch that was cut off on purpose"),
+        known(114, Violation.TWO_WRITERS, "a promotion by SQL leaves two writers"),
+        known(74, Violation.FALSE_NO_LOSS, "a switchover to a replica with a filter claims that nothing is lost"),
+        known(26, Violation.NEEDLESS_FAILOVER, "a primary is replaced because of a reading from before its restart"),
+        known(9, Violation.USELESS_REMEDY, "a former primary with an older version is advised to rejoin"),
+    ],
+)
+def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:
+    outcome = play(draw(seed))
+
+    assert violation not in outcome.violations, outcome.report(up_to=violation)
