@@ -54,7 +54,6 @@ _OF_ONE_NODE: Final = (
     "member_id",
     "members",
     "console_cert_file",
-    "console_key_file",
 )
 """Keys, in any table, that a new node does not take from the one that admits it."""
 _NODE: Final = Grant(Role.NODE)

@@ -166,7 +166,7 @@ def tls_context(settings: GatewaySettings) -> ssl.SSLContext:
     A client with a bearer token needs no certificate. One that asks for a name which the node's certificate lacks gets
     that of the console, if there is one.
     """
-    files = (*settings.tls_files, *filter(None, (settings.console_key_file, settings.console_cert_file)))
+    files = (*settings.tls_files, *filter(None, [settings.console_cert_file]))
     present, select = _changes(files), _selector(settings)
     looked_at = time.monotonic()
 
@@ -192,9 +192,9 @@ def _selector(settings: GatewaySettings) -> Callable[[str | None], ssl.SSLContex
     """Return a function from the server name that a client sends to its context; raise `OSError` or `ValueError`."""
     authorities, _, certificate = settings.tls_files
     of_node = _read(settings.tls_files)
-    if settings.console_key_file is None or settings.console_cert_file is None:
+    if settings.console_cert_file is None:
         return lambda _name: of_node
-    of_console = _read((authorities, settings.console_key_file, settings.console_cert_file))
+    of_console = _read((authorities, settings.console_cert_file, settings.console_cert_file))
     own = [name.lower() for name in names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))]
     return lambda name: of_console if name and not any(fnmatchcase(name.lower(), one) for one in own) else of_node
 

@@ -39,10 +39,8 @@ class GatewaySettings(ServiceSettings):
     """Identities of proxies that authenticate people: `["cert:proxy"]`, or `["unix:www-data"]` on
     loopback. Their header `X-Forwarded-User` names the person who makes a request."""
     console_cert_file: Path | None = None
-    """Certificate chain, PEM, from an authority that browsers trust. It is shown to clients that ask for a host name
-    which the node's own certificate lacks."""
-    console_key_file: Path | None = None
-    """Private key of that certificate, PEM."""
+    """Private key and certificate chain in one PEM file, from an authority that browsers trust. The chain is shown to
+    clients that ask for a host name which the node's own certificate lacks."""
     # Not settings: derived from the address of the node, or constants for which tests pass other values.
     listen: Internal[HostPort] = listener(Service.GATEWAY)
     """Address on which HTTP, or with TLS files HTTPS, is served; port 0 selects a free port."""
@@ -64,13 +62,11 @@ class GatewaySettings(ServiceSettings):
     """Header with the name of the person, as `user:ann` in `primacy role set`. Only trusted proxies may send it."""
 
     @model_validator(mode="after")
-    def _check_console_files(self) -> Self:
-        parts = (self.console_cert_file, self.console_key_file)
-        if any(parts) and not (all(parts) and self.tls_enabled):
-            raise ValueError(
-                "set both of console_cert_file and console_key_file, or none; they need the files of [tls]"
-            )
-        for path in filter(None, parts):
-            if not os.access(path, os.R_OK):
-                raise ValueError(f"cannot read {path}")
+    def _check_console_file(self) -> Self:
+        if self.console_cert_file is None:
+            return self
+        if not self.tls_enabled:
+            raise ValueError("console_cert_file needs the files of [tls]")
+        if not os.access(self.console_cert_file, os.R_OK):
+            raise ValueError(f"cannot read {self.console_cert_file}")
         return self

@@ -86,12 +86,12 @@ async def test_person_behind_a_proxy_ends_with_the_certificate_of_the_proxy(tmp_
 async def test_browser_needs_no_trust_in_the_authority_of_the_group(tmp_path: Path) -> None:
     node, console = Authority(tmp_path / "group").issue("node1"), Authority(tmp_path / "web").issue("db.example.org")
     files = {"tls_cert_file": node.cert, "tls_key_file": node.key, "tls_ca_file": node.ca}
-    of_console = {"console_cert_file": console.cert, "console_key_file": console.key}
-    async with ScriptedNode(cluster_named("shop", 1)).behind_gateway(None, **files, **of_console) as port:
+    (bundle := tmp_path / "console.pem").write_bytes(console.key.read_bytes() + console.cert.read_bytes())
+    async with ScriptedNode(cluster_named("shop", 1)).behind_gateway(None, **files, console_cert_file=bundle) as port:
         for name, authority in (("db.example.org", console.ca), ("node1", node.ca), ("127.0.0.1", node.ca)):
             context = ssl.create_default_context(cafile=authority)
             _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=name)
             writer.close()
             await writer.wait_closed()
-    with pytest.raises(ValueError, match="set both"):
-        GatewaySettings.model_validate({**files, "console_key_file": console.key})
+    with pytest.raises(ValueError, match="needs the files"):
+        GatewaySettings.model_validate({"console_cert_file": bundle})
