@@ -17,15 +17,16 @@ from primacy.recovery.v1 import (
     export_pb2_grpc,
 )
 
+from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.assemble import RecoveryPorts, assemble
 from services.recovery.clients.lease_holder import LeaseChecks
 from services.recovery.clients.nodes import is_gateway_serving
+from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.logins import LoginChecks
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.integrations.hooks.caller import open_hook_channel
 from services.recovery.integrations.notifications.messages import (
     Target,
@@ -37,7 +38,6 @@ from services.recovery.integrations.publish.proxysql import (
 from services.recovery.integrations.publish.stores import (
     StoreAccess,
 )
-from services.recovery.node.state import NodeState
 from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins

@@ -21,14 +21,33 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
-from services.recovery.agent_server import AgentRenewals, AgentServicer
-from services.recovery.app import RecoveryApp
+from services.recovery.api.agent_server import AgentRenewals, AgentServicer
+from services.recovery.api.recovery_server import (
+    ERROR_DOMAIN,
+    ERRORS,
+    FORWARD_WITHIN_S,
+    HEALTH_SERVICE_NAME,
+    NOTIFICATION_SERVICE_NAME,
+    SERVICE_NAME,
+    TOPOLOGY_SERVICE_NAME,
+    HealthServicer,
+    NodeReportServicer,
+    NotificationServicer,
+    RecoveryServicer,
+    carrying,
+    topology_servicer,
+)
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch, Logins
 from services.recovery.clients.server_keys import ServerKeys
+from services.recovery.controller.audit import StopNotes, log_stop
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.policy import Policies
+from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.policy import PlanningPolicy
@@ -60,26 +79,7 @@ from services.recovery.integrations.publish.stores import (
     wanted_of,
 )
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.node.audit import StopNotes, log_stop
-from services.recovery.node.node import RecoveryNode
-from services.recovery.node.policy import Policies
-from services.recovery.node.state import NodeState
 from services.recovery.ports import Executor, SideEffectHandler, SideEffectHandlers
-from services.recovery.server import (
-    ERROR_DOMAIN,
-    ERRORS,
-    FORWARD_WITHIN_S,
-    HEALTH_SERVICE_NAME,
-    NOTIFICATION_SERVICE_NAME,
-    SERVICE_NAME,
-    TOPOLOGY_SERVICE_NAME,
-    HealthServicer,
-    NodeReportServicer,
-    NotificationServicer,
-    RecoveryServicer,
-    carrying,
-    topology_servicer,
-)
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
 from services.shared.runtime.assembly import Api, OpenChannel, SetServing

@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
-from services.recovery.app import RecoveryApp
+from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.health import readiness
 from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready

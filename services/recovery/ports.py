@@ -12,8 +12,8 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 from services.recovery.core.agents import LogOffer
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
-from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection

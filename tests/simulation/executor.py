@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from services.recovery.controller.state import NodeState
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import (
     ApplierCommand,
@@ -22,13 +23,12 @@ from services.recovery.core.commands import (
     StepResult,
     VerifyCommand,
 )
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.situation import unreadable
 from services.recovery.execute.steps import StepFailed, describe, what_differs
-from services.recovery.node.state import NodeState
 from services.recovery.ports import LockOut
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout
 from services.shared.mysql.extra_transactions import extra_of

@@ -26,8 +26,8 @@ from services.gateway.routing import Routing
 from services.gateway.settings import GatewaySettings
 from services.recovery import assemble as recovery
 from services.recovery.__main__ import store_access
+from services.recovery.controller.node import RecoveryNode
 from services.recovery.integrations.publish.proxysql import ProxysqlAccount
-from services.recovery.node.node import RecoveryNode
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.configuration import read_settings
 from services.shared.runtime.nodes import NodeAddress, Service

@@ -10,16 +10,16 @@ from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from services.discovery.core.observe import observe
+from services.recovery.controller.state import NodeState
 from services.recovery.core import operations as op
 from services.recovery.core.commands import Command, FenceCommand, StepResult
-from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepState
 from services.recovery.core.situation import unreadable
 from services.recovery.execute.settings import StepLimits
 from services.recovery.execute.steps import StepFailed, describe
-from services.recovery.node.state import NodeState
 from services.shared.mysql.errors import MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.own_writes import continued_write_time
 from services.shared.topology.instance import Instance

@@ -21,8 +21,8 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.gates.gates import forbidden_by
-from services.recovery.core.lease import LeaseState
+from services.recovery.core.cluster.gates import forbidden_by
+from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.errors import (
     AntiFlapping,
     RecoveryOpen,

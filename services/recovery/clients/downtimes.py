@@ -12,11 +12,11 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Final, NoReturn
 
+from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
-from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.plan.returned_server import OWNER, REASON, recovered_replicas
-from services.recovery.node.state import NodeState
 from services.recovery.ports import Consensus, JournalRefused, JournalUnavailable
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid

@@ -18,11 +18,11 @@ from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, regist
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
 from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.positions import executed
 from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
-from services.recovery.node.state import NodeState
 from services.shared.registry.items import changes_registry
 from services.shared.runtime.grpc_client import follow, resubscribe
 from services.shared.runtime.system import in_thread

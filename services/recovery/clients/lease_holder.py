@@ -26,7 +26,7 @@ from services.recovery.clients.consensus_client import (
     keep_alive_message,
     lease_told,
 )
-from services.recovery.core.lease import MARGIN_NS, LeaseGuard, LeaseState
+from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState
 from services.recovery.ports import LeaseRefused
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.status import transport_message

@@ -23,9 +23,9 @@ from primacy.recovery.v1 import node_report_pb2, node_report_pb2_grpc
 
 from services.recovery.clients.consensus_client import LEASE
 from services.recovery.clients.feeds import Feeds
+from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.health import group
 from services.recovery.core.hooks import HookPoint, Hooks, RunProgram
-from services.recovery.node.node import RecoveryNode
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import utc_now

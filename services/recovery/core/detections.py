@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.gates.earlier_recoveries import pause_after
+from services.recovery.core.cluster.earlier_recoveries import pause_after
 from services.recovery.core.hooks import Hook, HookCall, HookFacts
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.recovery import Record, Recovery

@@ -29,7 +29,7 @@ from services.recovery.core.commands import (
     StepResult,
     VerifyCommand,
 )
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState

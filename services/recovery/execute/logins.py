@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.health.accounts import ReplicationUser, account_problems, select_replication_users
 from services.recovery.core.health.readiness import (
     key_changed,
@@ -29,7 +30,6 @@ from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import describe
 from services.recovery.execute.waiting import TimeLimit
-from services.recovery.node.node import RecoveryNode
 from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import Task, grant_statement, missing_privileges
 from services.shared.registry.policy import Mode, Policy

@@ -21,7 +21,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final, Self, TypeVar
 
-from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection

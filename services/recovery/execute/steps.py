@@ -23,7 +23,7 @@ from services.recovery.core.commands import (
     StepResult,
     VerifyCommand,
 )
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (

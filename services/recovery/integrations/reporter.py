@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Final
 
 from opentelemetry.metrics import Histogram, Meter, Observation
 
+from services.recovery.controller.policy import Policies
+from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome
-from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.trace import detection_of, trace_ids, trace_of
 from services.recovery.integrations.notifications.messages import of_recovery
 from services.recovery.integrations.notifications.notifier import Notifier
-from services.recovery.node.policy import Policies
-from services.recovery.node.state import NodeState
 from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.spans import PastSpan

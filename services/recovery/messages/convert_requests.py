@@ -14,7 +14,7 @@ from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.gates.attempts import Attempt, RecoveryFilter
+from services.recovery.core.cluster.attempts import Attempt, RecoveryFilter
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Precondition, RecoverySelection, Terms
 from services.recovery.core.model.step import RecoveryKind

@@ -19,11 +19,11 @@ from typing import Final
 
 import pytest
 
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.runtime.clock import boottime_ns
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey

@@ -10,10 +10,10 @@ from functools import partial
 
 import pytest
 
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryState, StepKind, StepState
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance

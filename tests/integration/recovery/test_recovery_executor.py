@@ -17,12 +17,12 @@ import pytest
 import pytest_asyncio
 
 from services.recovery.core.commands import ApplierCommand
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import SetOfflineMode
 from services.recovery.core.plan.steps import drain_step
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.execute.session import LOCK, FencedSession, end_statement
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import abbreviated

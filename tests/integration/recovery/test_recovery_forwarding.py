@@ -14,8 +14,15 @@ import pytest_asyncio
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2_grpc
 
+from services.recovery.api.recovery_server import (
+    ERROR_DOMAIN,
+    ERRORS,
+    FORWARD_WITHIN_S,
+    SERVICE_NAME,
+    RecoveryServicer,
+    carrying,
+)
 from services.recovery.core.model.finding import ConsensusLeader
-from services.recovery.server import ERROR_DOMAIN, ERRORS, FORWARD_WITHIN_S, SERVICE_NAME, RecoveryServicer, carrying
 from services.shared.runtime.forwarding import NEVER, ForwardInterceptor
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer

@@ -13,16 +13,16 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from primacy.consensus.v1 import registry_pb2
 
-from services.recovery.app import RecoveryApp
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder
+from services.recovery.controller.audit import StopNotes
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import InterruptedStep, RecoverySelection
 from services.recovery.core.model.step import RecoveryState
-from services.recovery.node.audit import StopNotes
-from services.recovery.node.state import NodeState
 from services.shared.runtime.clock import boot_id, boottime_ns
 from tests.support.consensus_group import MemberProcess, consensus_group, new_id
 from tests.support.eventually import eventually

@@ -15,8 +15,8 @@ from grpc_status import rpc_status
 from primacy.recovery.v1 import recovery_pb2 as pb
 from primacy.recovery.v1 import recovery_pb2_grpc
 
+from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, RecoveryServicer
 from services.recovery.core.model.finding import ConsensusLeader
-from services.recovery.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, RecoveryServicer
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer

@@ -13,8 +13,8 @@ from google.protobuf import duration_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2_grpc
 from primacy.recovery.v1 import topology_pb2 as pb
 
+from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS, TOPOLOGY_SERVICE_NAME, topology_servicer
 from services.recovery.core.model.finding import ConsensusLeader
-from services.recovery.server import ERROR_DOMAIN, ERRORS, TOPOLOGY_SERVICE_NAME, topology_servicer
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now

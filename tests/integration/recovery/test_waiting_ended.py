@@ -9,12 +9,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from services.recovery.controller.runner import RecoveryRunner
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.procedures.machine import RecoveryMachine
-from services.recovery.runner import RecoveryRunner
 from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab

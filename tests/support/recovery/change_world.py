@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from services.recovery.app import RecoveryApp
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import ConsensusLeader, PublishedPrimary
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute.queries import Credentials
-from services.recovery.node.state import NodeState
 from services.shared.registry.items import Registry
 from tests.support.lab import Fleet, LabInstance
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node

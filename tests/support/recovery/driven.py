@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
 from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.engine.machine import HOLDS, Actions, RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.procedures.machine import HOLDS, Actions, RecoveryMachine
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.topologies import NOW
 

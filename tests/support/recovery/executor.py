@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.step import StepKind
 from services.recovery.ports import LockOut

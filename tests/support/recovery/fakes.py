@@ -7,17 +7,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from services.recovery.agent_server import AgentServicer
-from services.recovery.core.lease import LeaseGuard, LeaseState
+from services.recovery.api.agent_server import AgentServicer
+from services.recovery.controller.audit import Audit
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.policy import Policies
+from services.recovery.controller.state import NodeState
+from services.recovery.core.engine.lease import LeaseGuard, LeaseState
 from services.recovery.core.model.errors import RecoveryOpen, RecoveryUnknown
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.node.audit import Audit
-from services.recovery.node.node import RecoveryNode
-from services.recovery.node.policy import Policies
-from services.recovery.node.state import NodeState
 from services.recovery.ports import (
     Consensus,
     Executor,

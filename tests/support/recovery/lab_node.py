@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
-from services.recovery.app import RecoveryApp
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Record
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.node.state import NodeState
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from tests.support.eventually import eventually

@@ -15,19 +15,19 @@ import pytest
 from services.discovery.core.observe import server_settings
 from services.discovery.core.statements import SELECT_IDLE_EVENTS
 from services.recovery.clients.downtimes import LostDowntimes
+from services.recovery.controller.policy import Policies
+from services.recovery.controller.runner import RecoveryRunner
+from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import InterruptedStep, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
-from services.recovery.node.policy import Policies
-from services.recovery.node.state import NodeState
-from services.recovery.runner import RecoveryRunner
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -11,13 +11,13 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from services.recovery.app import RecoveryApp
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import HookCall, HookOutcome
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import InterruptedStep, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.node.state import NodeState
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode

@@ -8,8 +8,8 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.commands import Command, HookCommand, StepResult
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import NO_HOOKS, Hook, HookCall, HookOutcome, HookPoint, Hooks, OnFailure, RunProgram
-from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.ports import SideEffectHandlers
 from services.shared.topology.key import InstanceKey

@@ -8,10 +8,10 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import Plan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from services.recovery.core.gates.attempts import RecoveryFilter
+from services.recovery.core.cluster.attempts import RecoveryFilter
 from services.recovery.core.model.errors import (
     NoActionableFinding,
     NoPromotionCandidate,
@@ -116,7 +116,7 @@ async def test_error_in_a_plan_blocks_that_recovery_and_ends_nothing_else() -> N
 
 
 async def test_error_in_a_survey_ends_no_recovery() -> None:
-    with patch("services.recovery.app.found_primaries", side_effect=ValueError("a server reported nonsense")):
+    with patch("services.recovery.controller.loop.found_primaries", side_effect=ValueError("nonsense")):
         async with running(Node(dead_primary())) as node:
             await quiet(node)
             node.find()

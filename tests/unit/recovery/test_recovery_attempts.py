@@ -10,13 +10,13 @@ import pytest
 from google.protobuf import timestamp_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
-from services.recovery.core.gates.attempts import KEPT, Attempt, Attempts, RecoveryFilter
+from services.recovery.api.recovery_server import RecoveryServicer
+from services.recovery.core.cluster.attempts import KEPT, Attempt, Attempts, RecoveryFilter
 from services.recovery.core.model.errors import NoActionableFinding
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, ConsensusLeader
 from services.recovery.core.model.recovery import Acknowledgement, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.messages.convert_requests import wanted_from_proto
-from services.recovery.server import RecoveryServicer
 from services.shared.registry.policy import Mode
 from services.shared.runtime.errors import InvalidField
 from services.shared.topology.instance import PromotionRule

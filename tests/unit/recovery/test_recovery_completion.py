@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Record, Recovery, SemiSyncSource
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.operations import SetSemiSync, dialect_of
 from services.recovery.core.plan.returned_server import OWNER, REASON, recovered_replicas
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.procedures.dry_run import plan
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ThreadState

@@ -11,6 +11,8 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from services.recovery.core.engine import dry_run
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -23,8 +25,6 @@ from services.recovery.core.model.plan import (
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.plan.failover import plan_failover
-from services.recovery.core.procedures import dry_run
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import (
     finding_from_proto,

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.directory import (
+from services.recovery.core.cluster.directory import (
     SETTLED,
     found_primaries,
     is_present,

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from services.consensus.core.state.commands import Command
-from services.recovery.core.gates.gates import forbidden_by
+from services.recovery.core.cluster.gates import forbidden_by
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryState

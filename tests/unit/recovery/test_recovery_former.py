@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from services.recovery.core.gates.earlier_recoveries import (
+from services.recovery.core.cluster.earlier_recoveries import (
     both_are_meant_to_write,
     fenced_by_other_recoveries,
     planned_lock_out,

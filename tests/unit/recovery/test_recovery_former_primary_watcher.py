@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 import pytest
 
-from services.recovery.core.directory import absent_formers
+from services.recovery.core.cluster.directory import absent_formers
 from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import Record

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.gates.gates import GATES, first_blocker, gate_states, passed_gates
-from services.recovery.core.gates.registry_gates import Brake, GateContext, brake_of
+from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
+from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.lease import MARGIN_NS, LeaseGuard, LeaseState, outlasting_ns, why_not
+from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState, outlasting_ns, why_not
 from services.recovery.core.model.errors import HoldOver, LeaseLost
 
 MS: Final = 1_000_000

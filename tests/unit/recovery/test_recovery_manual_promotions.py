@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from services.recovery.core.directory import ManualPromotions
+from services.recovery.core.cluster.directory import ManualPromotions
 from services.recovery.core.model.finding import PublishedPrimary
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 from primacy.consensus.v1 import consensus_pb2
 
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import leadership_from_proto
-from services.recovery.node.state import NodeState
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from tests.support.recovery.fleet import FakeFleet

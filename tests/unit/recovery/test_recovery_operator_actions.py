@@ -8,8 +8,8 @@ import pytest
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2 as pb
 
+from services.recovery.api.recovery_server import RecoveryServicer
 from services.recovery.core.model.recovery import RecoverySelection
-from services.recovery.server import RecoveryServicer
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import LossRule, Mode, policy_to_proto
 from services.shared.runtime.errors import InvalidField

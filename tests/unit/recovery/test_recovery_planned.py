@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync

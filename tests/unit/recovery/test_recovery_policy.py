@@ -11,12 +11,12 @@ from google.protobuf.message import Message
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import policy_pb2
 
+from services.recovery.api.recovery_server import RecoveryServicer
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.finding import BlockerKind, PublishedPrimary, ReplacedPrimary
 from services.recovery.core.model.recovery import Acknowledgement, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, StepKind
 from services.recovery.messages.convert import blocked_to_proto
-from services.recovery.server import RecoveryServicer
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import LossRule, Mode
 from services.shared.runtime.clock import utc_now

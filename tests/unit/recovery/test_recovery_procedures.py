@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from services.recovery.core.commands import Command
+from services.recovery.core.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
@@ -19,7 +20,6 @@ from services.recovery.core.operations import ResetReplica, SetReadOnly, StartRe
 from services.recovery.core.plan.planning import decide
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import applied_all, drained
-from services.recovery.core.procedures.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule

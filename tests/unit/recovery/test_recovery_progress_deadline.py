@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from services.recovery.core.commands import ApplierCommand, Command
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.execute.waiting import ProgressDeadline
 from tests.support.recovery.driven import Journal, drive
 from tests.support.recovery.topologies import NOW

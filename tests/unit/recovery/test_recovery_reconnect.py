@@ -6,14 +6,14 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
-from services.recovery.core.gates.earlier_recoveries import PAUSE
-from services.recovery.core.gates.gates import first_blocker
-from services.recovery.core.gates.registry_gates import GateContext
+from services.recovery.core.cluster.earlier_recoveries import PAUSE
+from services.recovery.core.cluster.gates import first_blocker
+from services.recovery.core.cluster.registry_gates import GateContext
+from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
-from services.recovery.core.procedures.dry_run import plan
-from services.recovery.core.procedures.machine import RecoveryMachine
 from services.recovery.core.situation import Situation
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Policy, effective_policy

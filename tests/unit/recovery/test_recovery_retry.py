@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.gates.earlier_recoveries import (
+from services.recovery.core.cluster.earlier_recoveries import (
     FIRST_PAUSE,
     LONGEST_PAUSE,
     ConditionsWatch,
@@ -17,7 +17,7 @@ from services.recovery.core.gates.earlier_recoveries import (
     pause_after,
     promotion_in_doubt,
 )
-from services.recovery.core.gates.registry_gates import Brake, Closed, GateContext
+from services.recovery.core.cluster.registry_gates import Brake, Closed, GateContext
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState

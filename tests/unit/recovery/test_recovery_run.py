@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.lease import outlasting_ns
+from services.recovery.core.engine.lease import outlasting_ns
+from services.recovery.core.engine.machine import HOLDS
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.machine import HOLDS
 from services.shared.runtime.clock import boottime_ns
 from tests.support.eventually import eventually
 from tests.support.recovery.node import Node, dead_primary, quiet, running

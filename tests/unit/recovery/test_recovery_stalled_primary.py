@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from services.recovery.core.commands import FenceResult
+from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.step import StepState
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.safety.single_writer import Waiver, possible_writers
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.use_cases.recoveries import StartSlots
+from services.recovery.controller.recoveries import StartSlots
 
 
 class Clock:

@@ -10,10 +10,10 @@ from datetime import UTC, datetime
 import pytest
 import pytest_asyncio
 
+from services.recovery.controller.audit import MAX_KEPT, StopNotes
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.recovery import InterruptedStep
 from services.recovery.messages.convert import stop_to_proto
-from services.recovery.node.audit import MAX_KEPT, StopNotes
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from tests.support.eventually import eventually
 

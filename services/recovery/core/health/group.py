@@ -17,7 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
-from services.recovery.core.gates.registry_gates import moment
+from services.recovery.core.cluster.registry_gates import moment
 from services.recovery.core.health.verdict import DATA_CENTER_LOST, condition_of, problem
 from services.shared.registry.items import Registry, author
 

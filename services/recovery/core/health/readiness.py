@@ -10,7 +10,9 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
-from services.recovery.core.gates.registry_gates import BY_HAND, Closed
+from services.recovery.core.cluster.registry_gates import BY_HAND, Closed
+from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.engine.machine import SideEffects
 from services.recovery.core.health.group import not_ready
 from services.recovery.core.health.verdict import condition_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -18,8 +20,6 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.relocation import is_group_member
 from services.recovery.core.positions import channel_from
-from services.recovery.core.procedures.dry_run import plan
-from services.recovery.core.procedures.machine import SideEffects
 from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import difference
 from services.shared.registry.policy import LossRule, Mode, Policy

@@ -28,6 +28,7 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
 from services.recovery.core.commands import Command, HookCommand, StepResult
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import (
     NO_HOOKS,
     CallService,
@@ -40,7 +41,6 @@ from services.recovery.core.hooks import (
     last_lines,
     substituted,
 )
-from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
 from services.recovery.core.trace import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto

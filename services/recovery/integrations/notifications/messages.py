@@ -12,7 +12,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2
 
-from services.recovery.core.gates.registry_gates import moment
+from services.recovery.core.cluster.registry_gates import moment
 from services.recovery.core.health.readiness import RECOVERY_BLOCKED
 from services.recovery.core.health.verdict import is_explained_by, type_name, verdict_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding

@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn
 
 import pymysql
 
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.proxysql import (
     ClusterHostgroups,
@@ -28,7 +29,6 @@ from services.recovery.core.proxysql import (
     wanted_writer,
 )
 from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable, keep_correct
-from services.recovery.node.state import NodeState
 from services.shared.topology.convert import instance_to_proto
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of

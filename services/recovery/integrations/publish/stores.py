@@ -24,13 +24,13 @@ from typing import Final, NoReturn
 
 import grpc
 
+from services.recovery.controller.state import NodeState
 from services.recovery.core.commands import Command, StepResult
+from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.key_value_entries import Announcement, Newer, StoreAddress, Write, announcements, reconcile
-from services.recovery.core.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.step import StepState
 from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
 from services.recovery.integrations.publish.ports import KeyValueStore, StoreUnavailable, keep_correct
-from services.recovery.node.state import NodeState
 from services.shared.runtime.grpc_client import open_channel
 
 log = logging.getLogger(__name__)

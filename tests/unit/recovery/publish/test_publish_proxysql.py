@@ -9,6 +9,7 @@ from datetime import timedelta
 
 import pytest
 
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.proxysql import (
     ClusterHostgroups,
@@ -25,7 +26,6 @@ from services.recovery.integrations.publish.proxysql import (
     ProxysqlServer,
     wanted_hostgroups,
 )
-from services.recovery.node.state import NodeState
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.proxysql_stand_in import ProxysqlStandIn, proxysql_stand_in

@@ -16,12 +16,22 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 
+from services.recovery.controller.current_readings import members_around, with_configuration
+from services.recovery.controller.new_recoveries import (
+    attachment,
+    recovery_of_finding,
+    requested_change,
+    requested_recovery,
+)
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.change.change_context import ChangeContext, affected
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.change.server_changes import transactions_to_inject
-from services.recovery.core.directory import primary_to_replace, why_superseded
+from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
+from services.recovery.core.cluster.registry_gates import end_of_maintenance
 from services.recovery.core.durability import why_unattainable
-from services.recovery.core.gates.registry_gates import end_of_maintenance
+from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.left_behind import absence_of, unfinished_copy
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -46,17 +56,7 @@ from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, R
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import kind_if_dead
-from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation, dead_between, descendants_below
-from services.recovery.node.current_readings import members_around, with_configuration
-from services.recovery.node.node import RecoveryNode
-from services.recovery.use_cases.new_recoveries import (
-    attachment,
-    recovery_of_finding,
-    requested_change,
-    requested_recovery,
-)
-from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.items import Scope, author
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import utc_now

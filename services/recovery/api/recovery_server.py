@@ -20,8 +20,9 @@ from primacy.recovery.v1 import recovery_pb2_grpc as pb_grpc
 from primacy.recovery.v1 import topology_pb2 as topology_pb
 from primacy.recovery.v1 import topology_pb2_grpc as topology_pb_grpc
 
-from services.recovery.app import RecoveryApp
-from services.recovery.core.gates.attempts import Attempt
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.requests import Requests
+from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.model import errors
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, InMaintenance
 from services.recovery.core.model.recovery import Recovery, Terms
@@ -30,7 +31,6 @@ from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.health import HealthMonitor
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
-from services.recovery.use_cases.requests import Requests
 from services.shared.registry.policy import values_of
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now

@@ -7,12 +7,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.node.node import RecoveryNode
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import running_span

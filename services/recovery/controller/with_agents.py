@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from services.recovery.core.agents import AgentFailed, search_start
 from services.recovery.core.commands import FenceCommand, FenceResult, RescueCommand, RescueResult, StepResult
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
 from services.recovery.core.positions import executed, has_own_transactions, union
 from services.recovery.ports import Agents, Executor

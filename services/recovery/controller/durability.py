@@ -17,17 +17,17 @@ from typing import Final, NoReturn
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from services.recovery.controller.current_readings import with_configuration
+from services.recovery.controller.new_recoveries import reconciliation
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.durability import absent_acknowledgers, is_disturbed, state_to_remember
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.plan.reconcile import plan_reconcile
 from services.recovery.core.situation import Situation
-from services.recovery.node.current_readings import with_configuration
-from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
-from services.recovery.use_cases.new_recoveries import reconciliation
-from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.durability import why_not_in_force
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.key import InstanceKey

@@ -18,10 +18,10 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from primacy.recovery.v1 import agent_pb2_grpc
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.agents import AgentFailed, Gate, LogOffer, gate_of, host_of
-from services.recovery.core.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
-from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate

@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.gates.registry_gates import BY_HAND, Closed, GateContext, moment
+from services.recovery.core.cluster.registry_gates import BY_HAND, Closed, GateContext, moment
 from services.recovery.core.model.finding import BlockerKind, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState

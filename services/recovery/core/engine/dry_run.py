@@ -24,6 +24,7 @@ from services.recovery.core.commands import (
     RescueResult,
     StepResult,
 )
+from services.recovery.core.engine.machine import NO_SIDE_EFFECTS, RecoveryMachine, SideEffects
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState, numbered
@@ -31,7 +32,6 @@ from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import decide
 from services.recovery.core.plan.steps import time_until_writes
 from services.recovery.core.positions import by_position, drained, executed, missing, received, union, without
-from services.recovery.core.procedures.machine import NO_SIDE_EFFECTS, RecoveryMachine, SideEffects
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation, instance_of, unreadable
 from services.shared.mysql.change_source import LATER

@@ -16,6 +16,9 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final, NoReturn, TypeVar
 
+from services.recovery.controller.current_readings import CurrentReadings
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.with_agents import complete_fence, rescue
 from services.recovery.core.commands import (
     Command,
     FenceCommand,
@@ -25,18 +28,15 @@ from services.recovery.core.commands import (
     RescueCommand,
     StepResult,
 )
+from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
+from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.hooks import HookCall
-from services.recovery.core.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.machine import Actions, RecoveryMachine
-from services.recovery.node.current_readings import CurrentReadings
-from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
-from services.recovery.with_agents import complete_fence, rescue
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
 from services.shared.topology.instance import Instance

@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.gates.earlier_recoveries import brake, flapping, last_attempt, repetition, throttle
-from services.recovery.core.gates.registry_gates import (
+from services.recovery.core.cluster.earlier_recoveries import brake, flapping, last_attempt, repetition, throttle
+from services.recovery.core.cluster.registry_gates import (
     BY_HAND,
     Check,
     Closed,

@@ -15,7 +15,7 @@ from typing import Final, Generic, TypeVar
 
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
-from services.recovery.core.gates.attempts import EVERY, RecoveryFilter
+from services.recovery.core.cluster.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import Record, Recovery

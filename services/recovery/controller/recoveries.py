@@ -16,17 +16,17 @@ from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Final, Self
 
-from services.recovery.core.gates.registry_gates import policy_lines
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.runner import RecoveryRunner
+from services.recovery.core.cluster.registry_gates import policy_lines
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.engine.machine import Actions, RecoveryMachine, SideEffects
 from services.recovery.core.hooks import HookPoint
-from services.recovery.core.lease import LeaseGuard
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
-from services.recovery.core.procedures.machine import Actions, RecoveryMachine, SideEffects
 from services.recovery.core.trace import trace_ids
-from services.recovery.node.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
-from services.recovery.runner import RecoveryRunner
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import monotonic_s, utc_now

@@ -23,7 +23,10 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
-from services.recovery.core.directory import (
+from services.recovery.controller.new_recoveries import attachment, fence_of_former, reopening
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.recoveries import Recoveries
+from services.recovery.core.cluster.directory import (
     ManualPromotions,
     absent_formers,
     deserted_primaries,
@@ -33,26 +36,23 @@ from services.recovery.core.directory import (
     returned_primaries,
     without_writer,
 )
-from services.recovery.core.durability import awaited_servers
-from services.recovery.core.gates.earlier_recoveries import (
+from services.recovery.core.cluster.earlier_recoveries import (
     fenced_by_other_recoveries,
     fenced_time,
     planned_lock_out,
     tried_again_at,
 )
-from services.recovery.core.lease import LeaseGuard
+from services.recovery.core.durability import awaited_servers
+from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.left_behind import absence_of, ways_back
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, Step
 from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
-from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.safety.no_avoidable_loss import is_outdated, why_abandons
 from services.recovery.core.situation import instance_of
-from services.recovery.node.node import RecoveryNode
-from services.recovery.use_cases.new_recoveries import attachment, fence_of_former, reopening
-from services.recovery.use_cases.recoveries import Recoveries
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

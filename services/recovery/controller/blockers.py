@@ -8,15 +8,15 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.gates.gates import GATES, blocked_by, first_blocker, gate_states
-from services.recovery.core.gates.registry_gates import Closed, GateContext
+from services.recovery.controller.state import ClusterCache, NodeState
+from services.recovery.core.cluster.gates import GATES, blocked_by, first_blocker, gate_states
+from services.recovery.core.cluster.registry_gates import Closed, GateContext
+from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.failover import refused
-from services.recovery.core.procedures.dry_run import plan
 from services.recovery.core.situation import Situation
-from services.recovery.node.state import ClusterCache, NodeState
 from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.gates.earlier_recoveries import both_are_meant_to_write, fenced_time
+from services.recovery.core.cluster.earlier_recoveries import both_are_meant_to_write, fenced_time
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.finding import Finding, PublishedPrimary
 from services.recovery.core.model.plan import PlanRefusal

@@ -14,9 +14,9 @@ from typing import IO, Any, Final
 from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
 
+from services.recovery.controller.state import NodeState
 from services.recovery.export.errors import ExportFailed, as_export_failure
 from services.recovery.export.files import export_to_directory, saved_export
-from services.recovery.node.state import NodeState
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.errors import InstanceUnknown
 from services.shared.topology.key import InstanceKey

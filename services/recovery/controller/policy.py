@@ -15,14 +15,14 @@ from typing import Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.recovery.core.gates.registry_gates import Brake, brake_of, remedy_of
+from services.recovery.controller.state import NodeState
+from services.recovery.core.cluster.registry_gates import Brake, brake_of, remedy_of
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.node.state import NodeState
 from services.recovery.ports import Consensus
 from services.shared.registry.items import Registry, Scope, author, holds_at
 from services.shared.registry.policy import (

@@ -16,35 +16,35 @@ from datetime import datetime
 from functools import partial
 from typing import Final, NoReturn
 
-from services.recovery.core.directory import (
+from services.recovery.controller.blockers import Blockers
+from services.recovery.controller.detection_hooks import DetectionHooks
+from services.recovery.controller.durability import DurabilityKeeper
+from services.recovery.controller.former_primaries import FormerPrimaries, FormerPrimaryWatcher
+from services.recovery.controller.new_recoveries import recovery_of_finding
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.policy import OperatorActions
+from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
+from services.recovery.controller.requests import Requests
+from services.recovery.controller.state import RecoveryQueries
+from services.recovery.core.cluster.attempts import Attempt, Attempts
+from services.recovery.core.cluster.directory import (
     UnpublishedNotes,
     found_primaries,
     keeps_primary,
     why_superseded,
     why_unpublished,
 )
-from services.recovery.core.gates.attempts import Attempt, Attempts
-from services.recovery.core.gates.earlier_recoveries import (
+from services.recovery.core.cluster.earlier_recoveries import (
     ConditionsWatch,
     conditions_of,
     last_failure,
     promotes,
     promotion_in_doubt,
 )
-from services.recovery.core.gates.gates import closed_gates, gate_ahead, passed_gates
-from services.recovery.core.gates.registry_gates import Closed, GateContext, policy_lines
+from services.recovery.core.cluster.gates import closed_gates, gate_ahead, passed_gates
+from services.recovery.core.cluster.registry_gates import Closed, GateContext, policy_lines
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState, PublishedPrimary
 from services.recovery.core.model.recovery import PREEMPTED_BY, Record
-from services.recovery.node.node import RecoveryNode
-from services.recovery.node.policy import OperatorActions
-from services.recovery.node.state import RecoveryQueries
-from services.recovery.use_cases.blockers import Blockers
-from services.recovery.use_cases.detection_hooks import DetectionHooks
-from services.recovery.use_cases.durability import DurabilityKeeper
-from services.recovery.use_cases.former_primaries import FormerPrimaries, FormerPrimaryWatcher
-from services.recovery.use_cases.new_recoveries import recovery_of_finding
-from services.recovery.use_cases.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
-from services.recovery.use_cases.requests import Requests
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -7,11 +7,11 @@ import logging
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
+from services.recovery.controller.audit import Audit
+from services.recovery.controller.policy import Policies
+from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.situation import Situation
-from services.recovery.node.audit import Audit
-from services.recovery.node.policy import Policies
-from services.recovery.node.state import NodeState
 from services.recovery.ports import (
     Agents,
     Consensus,

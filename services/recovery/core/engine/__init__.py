@@ -1,0 +1,1 @@
+"""Drives a procedure, for real or as a dry run, under the lease. Pure."""

@@ -1,1 +1,0 @@
-"""The gates between a finding and an automatic recovery: pure."""
