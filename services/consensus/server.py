@@ -17,7 +17,7 @@ from services.consensus.transport.handshake import MemberRemoved, PeerRefused, S
 from services.shared.runtime.assembly import Api
 from services.shared.runtime.audit_trail import Send
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader
+from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader, RecordChanged
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.status import COMMON_ERRORS, ErrorRule, ErrorTable
 from services.shared.runtime.trust_source import TrustSource
@@ -60,6 +60,8 @@ ERRORS: Final[ErrorTable] = {
     errors.HoldOpen: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "HOLD_OPEN"),
     errors.Downtimed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "DOWNTIMED"),
     errors.RecoveriesDisabled: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERIES_DISABLED"),
+    errors.Paused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "PAUSED"),
+    RecordChanged: ErrorRule(grpc.StatusCode.ABORTED, "RECORD_CHANGED"),
     EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     errors.PolicyChanged: ErrorRule(grpc.StatusCode.ABORTED, "POLICY_CHANGED"),
     errors.IndexNotApplied: ErrorRule(grpc.StatusCode.UNAVAILABLE, "INDEX_NOT_APPLIED", _RETRY),

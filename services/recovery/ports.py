@@ -16,6 +16,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Member
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
 from services.shared.topology.channel import BinlogPosition
@@ -66,10 +67,19 @@ class Consensus(Protocol):
 
     Every write may be repeated. Writes of a recovery have a fencing token and raise `StaleFencingToken`,
     `RecoveryUnknown`, `JournalUnavailable` or `JournalRefused`.
+
+    `notes` add or replace members in the record of the cluster, by server UUID, in the same log entry as the write.
+    A noted server leaves the record of any other cluster; the primary of another cluster is ignored. A note neither
+    gives nor takes the role `PRIMARY`.
     """
 
     async def register(
-        self, recovery: Recovery, steps: Sequence[Step], block_period: timedelta, policy_revision: int
+        self,
+        recovery: Recovery,
+        steps: Sequence[Step],
+        block_period: timedelta,
+        policy_revision: int,
+        notes: Sequence[Member] = (),
     ) -> Record:
         """Open a recovery with its first steps, in one entry.
 
@@ -79,30 +89,47 @@ class Consensus(Protocol):
                 0 = none were used.
 
         Raises:
-            RecoveryOpen, AntiFlapping, RecoveryForbidden: The log refused it.
+            RecoveryOpen, AntiFlapping, RecoveryForbidden, EpochChanged, RecordChanged: The log refused it.
         """
 
     async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
         """Take over an open recovery with a newer token."""
 
-    async def record(self, recovery: Recovery, steps: Sequence[Step]) -> None:
+    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
         """Write steps, and the recovery without its steps, in one entry."""
 
-    async def close(self, recovery: Recovery) -> Record:
+    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> Record:
         """End a recovery; return its record."""
 
     async def get(self, recovery_id: str) -> Record:
         """Return one record."""
 
     async def publish(
-        self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str
+        self,
+        request_id: str,
+        fencing_token: int,
+        primary: PublishedPrimary,
+        recovery_id: str,
+        notes: Sequence[Member] = (),
     ) -> PublishedPrimary:
         """Write the primary of a cluster into the directory; return the stored entry.
+
+        If it is another server, the old primary and other claimed members become `DEPOSED`, replicas become `LEFT`, and
+        every back-off ends. The notes are applied after that.
 
         Args:
             primary: Cluster, alias, endpoint and server UUID. Without a recovery it replaces only the entry with the
                 same epoch, 0 = no entry; after a recovery the directory assigns the epoch.
             recovery_id: The recovery that promoted it; empty = discovered as primary.
+        """
+
+    async def note_members(
+        self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
+    ) -> PublishedPrimary:
+        """Change the members of a cluster, unless its record is newer than `entry`; return the stored one either way.
+
+        Args:
+            removed: Server UUIDs. The primary is removed only together with all other members.
         """
 
     async def begin_downtime(

@@ -56,5 +56,5 @@ HISTORY: Final[tuple[Command, ...]] = (
     AddAuditRecords((AuditRecord("000000000001", 1, b"\xff" * 8_000),), 10**13),
 )
 """Begins at index 2, in a group with member 1, on a machine that speaks version 2; no command is refused."""
-UNTOUCHED: Final = frozenset({"state_primary", "state_restore"})
+UNTOUCHED: Final = frozenset({"state_cluster", "state_primary", "state_restore"})
 """Tables that are empty at its end."""

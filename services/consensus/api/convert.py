@@ -12,19 +12,26 @@ from datetime import timedelta
 from typing import Final
 
 from google.protobuf import duration_pb2
+from msgspec import UNSET
+from msgspec.structs import replace
+from primacy.consensus.v1 import cluster_pb2, journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
-from primacy.consensus.v1 import journal_pb2, lease_pb2, primary_pb2, state_pb2
 
+from services.consensus.core.state.clusters import ClusterRecord
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
     CloseRecovery,
+    ClusterMember,
     NoteStop,
+    Pause,
     Phase,
     PublishPrimary,
     RecordSteps,
     RegisterRecovery,
+    Role,
     StepWrite,
+    UpdateCluster,
 )
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.lease_table import LeaseGrant
@@ -42,6 +49,8 @@ MAX_INSTANCE: Final = 263
 """`host:port`; an IPv6 address is in brackets."""
 MAX_STEPS: Final = 1_000
 MAX_STATEMENT: Final = 1_000
+MAX_POSITION: Final = 16_000
+_ROLES: Final = frozenset(role.value for role in Role)
 _PHASES: Final = frozenset(phase.value for phase in Phase)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -124,7 +133,47 @@ def publish_from_proto(request: state_pb2.PublishPrimaryRequest) -> PublishPrima
         server_uuid=text_from_request(request.server_uuid, "server_uuid", required=False, longest=MAX_SERVER_UUID),
         recovery_id=optional_uuid_from_request(request.recovery_id, "recovery_id"),
         replaced_epoch=request.replaced_epoch,
+        notes=_notes_from_request(request.notes),
     )
+
+
+def update_from_proto(request: journal_pb2.UpdateClusterRequest) -> UpdateCluster:
+    command = UpdateCluster(
+        fencing_token=token_from_request(request.fencing_token),
+        cluster_id=uuid_from_request(request.cluster_id, "cluster_id"),
+        expected_version=request.expected_version,
+        notes=_notes_from_request(request.notes),
+        removed=tuple(_server_uuid(text, "removed") for text in request.removed),
+        forgotten=tuple(_server_uuid(text, "forgotten") for text in request.forgotten),
+        partner=request.partner and _server_uuid(request.partner, "partner") if request.HasField("partner") else UNSET,
+    )
+    if request.HasField("pause"):
+        text_from_request(request.pause.owner, "pause.owner")
+        text_from_request(request.pause.reason, "pause.reason", longest=MAX_STATEMENT)
+        _check_time(request.pause.end_time.seconds, "pause.end_time")
+        return replace(command, pause=_pause_from_proto(request.pause))
+    return replace(command, pause=None) if request.resume else command
+
+
+def _server_uuid(text: str, field: str) -> str:
+    return text_from_request(text, field, longest=MAX_SERVER_UUID)
+
+
+def _check_time(unix_s: int, field: str) -> None:
+    if not 0 <= unix_s < _MAX_SECONDS:
+        raise InvalidField(field, "is not between the years 1970 and 3000")
+
+
+def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[ClusterMember, ...]:
+    for note in notes:
+        text_from_request(note.server_uuid, "notes.server_uuid", required=False, longest=MAX_SERVER_UUID)
+        key_from_request(note.endpoint, "notes.endpoint")
+        _check_time(note.next_try_time.seconds, "notes.next_try_time")
+        if note.role not in _ROLES:
+            raise InvalidField("notes.role", "is required")
+        if len(note.position) > MAX_POSITION:
+            raise InvalidField("notes.position", f"is longer than {MAX_POSITION} characters")
+    return tuple(map(_member_from_proto, notes))
 
 
 def register_from_proto(request: journal_pb2.RegisterRecoveryRequest) -> RegisterRecovery:
@@ -139,6 +188,8 @@ def register_from_proto(request: journal_pb2.RegisterRecoveryRequest) -> Registe
         automatic=request.automatic,
         policy_revision=_index_from_request(request.policy_revision, "policy_revision"),
         expected_epoch=request.expected_epoch if request.HasField("expected_epoch") else None,
+        expected_version=request.expected_version if request.HasField("expected_version") else None,
+        notes=_notes_from_request(request.notes),
     )
 
 
@@ -156,6 +207,7 @@ def record_steps_from_proto(request: journal_pb2.RecordStepRequest) -> RecordSte
         if more
         else (_step_from_request(first, "step"),),
         recovery_data=_data_from_request(request.recovery_data, "recovery_data"),
+        notes=_notes_from_request(request.notes),
     )
 
 
@@ -165,6 +217,7 @@ def close_from_proto(request: journal_pb2.CloseRecoveryRequest) -> CloseRecovery
         fencing_token=token_from_request(request.fencing_token),
         data=_data_from_request(request.data, "data"),
         successful=request.successful,
+        notes=_notes_from_request(request.notes),
     )
 
 
@@ -191,8 +244,7 @@ def note_stop_from_proto(request: journal_pb2.NoteStopRequest) -> NoteStop:
     stop = request.stop
     if stop.step < 1:
         raise InvalidField("stop.step", "is required: steps are numbered from 1")
-    if not 0 <= stop.stop_time.seconds < _MAX_SECONDS:
-        raise InvalidField("stop.stop_time", "is not between the years 1970 and 3000")
+    _check_time(stop.stop_time.seconds, "stop.stop_time")
     return NoteStop(
         recovery_id=uuid_from_request(request.recovery_id, "recovery_id"),
         fencing_token=token_from_request(stop.fencing_token, "stop.fencing_token"),
@@ -262,6 +314,17 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
         ],
         log_index=primary.log_index,
     )
+
+
+_member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"})[1]
+_pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
+_cluster_to_proto = mapping(ClusterRecord, journal_pb2.ClusterRecord, names={"cluster_id": ""}, without=("primary",))[0]
+
+
+def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journal_pb2.ClusterRecord:
+    message = _cluster_to_proto(record)
+    message.primary.CopyFrom(primary_to_proto(primary))
+    return message
 
 
 mapping(Acknowledgement, journal_pb2.Acknowledgement, names={"write_ms": "time"})

@@ -23,7 +23,7 @@ from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
-from services.shared.runtime.errors import InvalidField
+from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.runtime.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.roles import REFUSALS
 from services.shared.topology.requests import fields_from_request
@@ -72,7 +72,7 @@ def chunks(messages: Sequence[MessageT]) -> Iterator[Sequence[MessageT]]:
 
 
 class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
-    """Records of recoveries and their steps."""
+    """Records of recoveries and their steps, and records of clusters."""
 
     def __init__(self, app: ConsensusApp) -> None:
         self._app = app
@@ -132,6 +132,28 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
             sent.difference_update(removed)
             sent.update(record.recovery_id for record in changed)
             yield pb.WatchRecordsResponse(revision=revision, changed=changed, removed_recovery_ids=removed)
+
+    async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> pb.UpdateClusterResponse:
+        command = convert.update_from_proto(request)
+        await self._app.propose(command)
+        records = self._clusters([command.cluster_id])
+        if not records:
+            raise ClusterUnknown(command.cluster_id)
+        return pb.UpdateClusterResponse(record=records[0])
+
+    async def WatchClusters(
+        self, request: pb.WatchClustersRequest, context: Any
+    ) -> AsyncIterator[pb.WatchClustersResponse]:
+        loop = self._app.loop
+        changes = watch_changes(loop, lambda index: self._clusters(loop.machine.clusters.changed_since(index)))
+        async for revision, changed in changes:
+            yield pb.WatchClustersResponse(revision=revision, changed=changed)
+
+    def _clusters(self, cluster_ids: Sequence[str]) -> Sequence[pb.ClusterRecord]:
+        """Return the records of those clusters that are published."""
+        machine = self._app.loop.machine
+        primaries = filter(None, map(machine.directory.get, cluster_ids))
+        return [convert.cluster_to_proto(primary, machine.clusters.get(primary.cluster_id)) for primary in primaries]
 
     def _changed_since(self, log_index: int, *, only_closed: bool) -> Sequence[pb.RecoveryRecord]:
         changed = self._app.loop.machine.journal.changed_since(log_index)

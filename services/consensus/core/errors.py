@@ -195,6 +195,18 @@ class Downtimed(Temporary):
 
 
 @dataclass
+class Paused(DomainError):
+    """The cluster is paused, which blocks automatic recoveries (F7)."""
+
+    cluster_id: str
+    owner: str
+    reason: str
+
+    def __str__(self) -> str:
+        return f"cluster {self.cluster_id} is paused ({self.owner}: {self.reason})"
+
+
+@dataclass
 class RecoveriesDisabled(DomainError):
     """Automatic recoveries are disabled for all clusters (F7)."""
 

@@ -40,6 +40,7 @@ from services.shared.runtime.errors import (
     DomainError,
     EpochChanged,
     NotLeader,
+    RecordChanged,
 )
 from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
 from services.shared.runtime.mapping import time_to_proto
@@ -67,6 +68,7 @@ def _refusals(error: DomainError) -> tuple[Message, ...]:
 ERRORS: Final[ErrorTable] = {
     ChangeRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "CHANGE_REFUSED"),
     InMaintenance: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "IN_MAINTENANCE"),
+    RecordChanged: ErrorRule(grpc.StatusCode.ABORTED, "RECORD_CHANGED"),
     EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),
     ExportUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "EXPORT_UNKNOWN"),

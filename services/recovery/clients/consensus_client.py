@@ -14,7 +14,6 @@ from primacy.consensus.v1 import (
     journal_pb2_grpc,
     lease_pb2,
     lease_pb2_grpc,
-    primary_pb2_grpc,
     registry_pb2,
     registry_pb2_grpc,
     state_pb2,
@@ -29,10 +28,12 @@ from services.recovery.core.model.errors import (
     RecoveryUnknown,
 )
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Member
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.messages.convert import (
     lease_from_proto,
+    members_to_proto,
     primary_from_proto,
     record_from_proto,
     recovery_to_proto,
@@ -46,6 +47,7 @@ from services.shared.runtime.errors import (
     DomainError,
     EpochChanged,
     InvalidField,
+    RecordChanged,
     StaleFencingToken,
 )
 from services.shared.runtime.mapping import duration_to_proto
@@ -77,13 +79,17 @@ class ConsensusClient:
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self.group = pb_grpc.GroupServiceStub(channel)
         self.registry = registry_pb2_grpc.RegistryServiceStub(channel)
-        self.directory = primary_pb2_grpc.PrimaryServiceStub(channel)
         self.state = state_pb2_grpc.StateServiceStub(channel)
         self.records = journal_pb2_grpc.JournalServiceStub(channel)
         self.leases = lease_pb2_grpc.LeaseServiceStub(channel)
 
     async def register(
-        self, recovery: Recovery, steps: Sequence[Step], block_period: timedelta, policy_revision: int
+        self,
+        recovery: Recovery,
+        steps: Sequence[Step],
+        block_period: timedelta,
+        policy_revision: int,
+        notes: Sequence[Member] = (),
     ) -> Record:
         request = journal_pb2.RegisterRecoveryRequest(
             recovery_id=recovery.recovery_id,
@@ -96,6 +102,8 @@ class ConsensusClient:
             automatic=recovery.started_by == AUTOMATIC,
             policy_revision=policy_revision,
             expected_epoch=recovery.expected_epoch,
+            expected_version=recovery.expected_version,
+            notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.RegisterRecovery(request, **_within()))
         return record_from_proto(response.record)
@@ -105,7 +113,7 @@ class ConsensusClient:
         response = await _call(recovery_id, self.records.AdoptRecovery(request, **_within()))
         return record_from_proto(response.record)
 
-    async def record(self, recovery: Recovery, steps: Sequence[Step]) -> None:
+    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
         records = [step_record_to_proto(step) for step in steps]
         request = journal_pb2.RecordStepRequest(
             recovery_id=recovery.recovery_id,
@@ -113,6 +121,7 @@ class ConsensusClient:
             step=records[0],
             more_steps=records[1:],
             recovery_data=_data(recovery),
+            notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.RecordStep(request, **_within()))
         if response.step_count != len(records):  # The member has an older version: an intent would be missing.
@@ -120,12 +129,13 @@ class ConsensusClient:
                 "consensus stored only one of several steps; upgrade all members to the same version"
             )
 
-    async def close(self, recovery: Recovery) -> Record:
+    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> Record:
         request = journal_pb2.CloseRecoveryRequest(
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
             data=_data(recovery),
             successful=recovery.state.promoted and recovery.counts_as_promotion,
+            notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.CloseRecovery(request, **_within()))
         return record_from_proto(response.record)
@@ -140,7 +150,12 @@ class ConsensusClient:
         return record_from_proto(response.record)
 
     async def publish(
-        self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str
+        self,
+        request_id: str,
+        fencing_token: int,
+        primary: PublishedPrimary,
+        recovery_id: str,
+        notes: Sequence[Member] = (),
     ) -> PublishedPrimary:
         request = state_pb2.PublishPrimaryRequest(
             request_id=request_id,
@@ -151,9 +166,24 @@ class ConsensusClient:
             server_uuid=primary.server_uuid,
             recovery_id=recovery_id,
             replaced_epoch=0 if recovery_id else primary.epoch,
+            notes=members_to_proto(notes),
         )
         response = await _call(recovery_id, self.state.PublishPrimary(request, **_within()))
-        return primary_from_proto(response.primary)
+        return primary_from_proto(response.record)
+
+    async def note_members(
+        self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
+    ) -> PublishedPrimary:
+        request = journal_pb2.UpdateClusterRequest(notes=members_to_proto(notes), removed=removed)
+        return await self._update(fencing_token, entry, request)
+
+    async def _update(
+        self, fencing_token: int, entry: PublishedPrimary, request: journal_pb2.UpdateClusterRequest
+    ) -> PublishedPrimary:
+        request.fencing_token, request.cluster_id = fencing_token, entry.cluster_id
+        request.expected_version = entry.version
+        response = await _call("", self.records.UpdateCluster(request, **_within()))
+        return primary_from_proto(response.record)
 
     async def begin_downtime(
         self, request_id: str, instance: InstanceKey, owner: str, reason: str, length: timedelta
@@ -298,6 +328,8 @@ def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
             raise RecoveryOpen(facts.get("cluster_id", cluster_id), facts.get("recovery_id", ""))
         case "EPOCH_CHANGED":
             raise EpochChanged(int(facts["current"]), int(facts["expected"]))
+        case "RECORD_CHANGED":
+            raise RecordChanged(int(facts["current"]), int(facts["expected"]))
         case "ANTI_FLAPPING":
             raise AntiFlapping(cluster_id)
         case "STALE_FENCING_TOKEN":

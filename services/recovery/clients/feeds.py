@@ -14,7 +14,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import DecodeError
 from primacy.analysis.v1 import analysis_pb2, analysis_pb2_grpc
-from primacy.consensus.v1 import consensus_pb2, journal_pb2, primary_pb2, registry_pb2
+from primacy.consensus.v1 import consensus_pb2, journal_pb2, registry_pb2
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
 from services.recovery.clients.consensus_client import ConsensusClient
@@ -77,14 +77,13 @@ class Feeds:
         """Whether the current call of a stream has received a message; without entry: not tried yet."""
         topology = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
-        primaries = consensus.directory
         group, records, registry = consensus.group, consensus.records, consensus.registry
         self._streams: dict[str, tuple[Callable[[Any], Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
             "discovery": (topology.WatchTopology, self._follower.request, self._take_topology),
             "analysis": (findings.WatchFindings, analysis_pb2.WatchFindingsRequest, self._take_findings),
             _LEADER: (group.WatchLeader, consensus_pb2.WatchLeaderRequest, self._take_leader),
             "consensus records": (records.WatchRecords, journal_pb2.WatchRecordsRequest, self._take_records),
-            "consensus primaries": (primaries.WatchPrimaries, primary_pb2.WatchPrimariesRequest, self._take_primaries),
+            "consensus primaries": (records.WatchClusters, journal_pb2.WatchClustersRequest, self._take_primaries),
             "consensus registry": (registry.WatchRegistry, registry_pb2.WatchRegistryRequest, self._take_registry),
         }
         """The method of each stream, its request, and what takes a message, with whether it is the first one."""
@@ -189,7 +188,7 @@ class Feeds:
             self._node_state.change_records(_readable(message.changed), first=first)
             self._changed()
 
-    def _take_primaries(self, message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
+    def _take_primaries(self, message: journal_pb2.WatchClustersResponse, first: bool) -> None:
         if first or message.changed:
             self._node_state.change_primaries([primary_from_proto(primary) for primary in message.changed], first=first)
             self._changed()

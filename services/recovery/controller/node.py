@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
@@ -11,6 +12,7 @@ from services.recovery.controller.audit import Audit
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Member
 from services.recovery.core.situation import Situation
 from services.recovery.ports import (
     Agents,
@@ -88,7 +90,12 @@ class RecoveryNode:
         return replace(situation, policy=policy, former_primaries=self.state.former_primaries(situation.cluster_id))
 
     async def publish(
-        self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str = ""
+        self,
+        request_id: str,
+        fencing_token: int,
+        primary: PublishedPrimary,
+        recovery_id: str = "",
+        notes: Sequence[Member] = (),
     ) -> PublishedPrimary:
         """Write the primary of a cluster into the directory; this node then knows it at once.
 
@@ -98,7 +105,7 @@ class RecoveryNode:
         if self.state.is_named(primary.alias, other_than=primary.cluster_id):
             log.warning("directory.alias_taken", extra={"cluster": primary.cluster_id, "alias": primary.alias})
             primary = replace(primary, alias=str(primary.endpoint))
-        published = await self.consensus.publish(request_id, fencing_token, primary, recovery_id)
+        published = await self.consensus.publish(request_id, fencing_token, primary, recovery_id, notes)
         self.state.change_primaries([published], first=False)
         return published
 

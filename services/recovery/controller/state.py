@@ -200,7 +200,7 @@ class NodeState:
         return bool(alias) and any(name == alias for key, name in names.items() if key != other_than)
 
     def change_primaries(self, primaries: Iterable[PublishedPrimary], *, first: bool) -> None:
-        """Apply new directory entries, all of them if `first`; one of an older epoch never replaces a newer one."""
+        """Apply new directory entries, all of them if `first`; an older one never replaces a newer one."""
         primaries = tuple(primaries)
         if first:
             self.synced.add("primaries")
@@ -211,8 +211,8 @@ class NodeState:
                 self._versions[cluster_id] += 1
         for primary in primaries:
             known = self.primaries.get(primary.cluster_id)
-            if known is None or known.epoch <= primary.epoch:
-                self.publications += known != primary
+            if known is None or (known.epoch, known.version) <= (primary.epoch, primary.version):
+                self.publications += known is None or _announced(known) != _announced(primary)
                 self._versions[primary.cluster_id] += known != primary
                 self.primaries[primary.cluster_id] = primary
 
@@ -386,3 +386,8 @@ class RecoveryQueries:
 def _age(record: Record) -> tuple[datetime, str]:
     earliest = datetime.min.replace(tzinfo=UTC)
     return record.register_time or record.recovery.start_time or earliest, record.recovery.recovery_id
+
+
+def _announced(primary: PublishedPrimary) -> object:
+    """Return the part of a record that publishers announce; a change of members alone must not wake them."""
+    return primary.alias, primary.endpoint, primary.server_uuid, primary.epoch, primary.log_index

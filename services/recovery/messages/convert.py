@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf.message import Message
 from primacy.analysis.v1 import analysis_pb2
-from primacy.consensus.v1 import consensus_pb2, journal_pb2, lease_pb2, primary_pb2, registry_pb2
+from primacy.consensus.v1 import cluster_pb2, consensus_pb2, journal_pb2, lease_pb2, primary_pb2, registry_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
@@ -27,6 +27,7 @@ from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState, PublishedPrimary
+from services.recovery.core.model.member import Member, Pause
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
     CandidateVerdict,
@@ -143,7 +144,7 @@ _plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers"
 mapping(GateState, pb.PassedGate, names={"unblocks": ""})
 mapping(Acknowledgement, policy_pb2.Acknowledgement, names={"time": "acknowledge_time"})
 _recovery_to_proto, _recovery_from_proto = mapping(
-    Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid"}
+    Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid", "expected_version": ""}
 )
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
 blocked_to_proto = mapping(BlockedFinding, pb.BlockedFinding)[0]
@@ -254,7 +255,16 @@ _PHASES: Final = {
 
 _interruption_from_proto = mapping(StoredInterruption, journal_pb2.Stop)[1]
 _acknowledgement_from_proto = mapping(Acknowledgement, journal_pb2.Acknowledgement, without=("log_index",))[1]
-_primary_from_proto = mapping(PublishedPrimary, primary_pb2.Primary, without=("published_alias", "host", "port"))[1]
+_primary_from_proto = mapping(
+    PublishedPrimary,
+    primary_pb2.Primary,
+    names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten"), ""),
+    without=("published_alias", "host", "port"),
+)[1]
+_member_to_proto, _member_from_proto = mapping(Member, cluster_pb2.ClusterMember)
+pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
+_LONGEST_POSITION: Final = 16_000
+"""Maximum length of a position in the record of a cluster."""
 
 
 def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
@@ -313,8 +323,23 @@ _STANDINGS: Final = {
 }
 
 
-def primary_from_proto(message: primary_pb2.Primary) -> PublishedPrimary:
-    return replace(_primary_from_proto(message), alias=message.published_alias or message.alias)
+def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
+    return _primary_from_proto(
+        message.primary,
+        version=message.version,
+        members=tuple(map(_member_from_proto, message.members)),
+        pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
+        partner=message.partner,
+        forgotten=frozenset(message.forgotten),
+    )
+
+
+def members_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:
+    """Return members as messages. A position that is too long becomes unknown, so that the role is still stored."""
+    return [
+        _member_to_proto(member if len(member.position) <= _LONGEST_POSITION else replace(member, position=""))
+        for member in members
+    ]
 
 
 def leadership_from_proto(message: consensus_pb2.WatchLeaderResponse) -> ConsensusLeader:

@@ -147,6 +147,17 @@ class RevisionCompacted(DomainError):
 
 
 @dataclass
+class RecordChanged(DomainError):
+    """The record of a cluster has changed since the decision that was based on it."""
+
+    current: int
+    expected: int
+
+    def __str__(self) -> str:
+        return f"the record of the cluster has version {self.current}, not {self.expected}; nothing was done, try again"
+
+
+@dataclass
 class EpochChanged(DomainError):
     """The primary of a cluster has changed since the caller saw it."""
 

@@ -101,9 +101,9 @@ _INTERNAL_METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         "RedeemJoinToken RecordCertificate WatchTrust"
     },
     "primacy.consensus.v1.JournalService": {
-        _V: "GetRecord ListRecords WatchRecords",
+        _V: "GetRecord ListRecords WatchRecords WatchClusters",
         _O: "AcknowledgeRecoveries",
-        _N: "RegisterRecovery AdoptRecovery RecordStep CloseRecovery NoteStop",
+        _N: "RegisterRecovery AdoptRecovery RecordStep CloseRecovery NoteStop UpdateCluster",
     },
     "primacy.consensus.v1.RaftService": {_N: "Vote Append InstallSnapshot TimeoutNow Forward"},
 }

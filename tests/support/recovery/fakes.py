@@ -13,9 +13,10 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard, LeaseState
-from services.recovery.core.model.errors import RecoveryOpen, RecoveryUnknown
-from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
+from services.recovery.core.model.errors import RecoveryForbidden, RecoveryOpen, RecoveryUnknown
+from services.recovery.core.model.finding import BlockerKind, PublishedPrimary
+from services.recovery.core.model.member import Member
+from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import (
@@ -27,8 +28,9 @@ from services.recovery.ports import (
 )
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.errors import StaleFencingToken
+from services.shared.runtime.errors import RecordChanged, StaleFencingToken
 from services.shared.topology.key import InstanceKey
+from tests.support.recovery import cluster_records
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 
 
@@ -110,6 +112,7 @@ class FakeJournal:
 
     Attributes:
         records: By recovery id.
+        primaries: The records of clusters, by cluster id.
         writes: How many entries were committed.
         block_periods: What each registration said of how long ago the last promotion must be.
         fail_next: So many writes are committed and not answered.
@@ -117,12 +120,18 @@ class FakeJournal:
 
     def __init__(self) -> None:
         self.records: dict[str, Record] = {}
+        self.primaries: dict[str, PublishedPrimary] = {}
         self.writes = 0
         self.block_periods: list[timedelta] = []
         self.fail_next = 0
 
     async def register(
-        self, recovery: Recovery, steps: Sequence[Step], block_period: timedelta, policy_revision: int = 0
+        self,
+        recovery: Recovery,
+        steps: Sequence[Step],
+        block_period: timedelta,
+        policy_revision: int = 0,
+        notes: Sequence[Member] = (),
     ) -> Record:
         """Open a recovery."""
         del policy_revision
@@ -131,7 +140,13 @@ class FakeJournal:
             same = record.recovery.recovery_id == recovery.recovery_id
             if record.open and not same and record.recovery.cluster_id == recovery.cluster_id:
                 raise RecoveryOpen(recovery.cluster_id, record.recovery.recovery_id)
-        self._put(replace(recovery, steps=tuple(steps)), is_open=True)
+        entry = self.primaries.get(recovery.cluster_id)
+        if entry is not None and recovery.recovery_id not in self.records:
+            if recovery.expected_version is not None and recovery.expected_version != entry.version:
+                raise RecordChanged(entry.version, recovery.expected_version)
+            if recovery.started_by == AUTOMATIC and entry.is_paused(datetime.now(UTC)):
+                raise RecoveryForbidden(BlockerKind.PAUSED, "the cluster is paused")
+        self._put(replace(recovery, steps=tuple(steps)), notes, is_open=True)
         return self.records[recovery.recovery_id]
 
     async def adopt(self, recovery_id: str, fencing_token: int) -> Record:
@@ -143,7 +158,7 @@ class FakeJournal:
         self.records[recovery_id] = replace(record, fencing_token=fencing_token, recovery=adopted)
         return self.records[recovery_id]
 
-    async def record(self, recovery: Recovery, steps: Sequence[Step]) -> None:
+    async def record(self, recovery: Recovery, steps: Sequence[Step], notes: Sequence[Member] = ()) -> None:
         """Write steps."""
         known = self._writable(recovery).recovery
         merged = {step.number: step for step in known.steps}
@@ -151,14 +166,14 @@ class FakeJournal:
             before = merged.get(step.number)
             assert before is None or not before.state.ended or before == step, f"step {step.number} has ended"
             merged[step.number] = step
-        self._put(replace(recovery, steps=tuple(merged[number] for number in sorted(merged))), is_open=True)
+        self._put(replace(recovery, steps=tuple(merged[number] for number in sorted(merged))), notes, is_open=True)
 
-    async def close(self, recovery: Recovery) -> Record:
+    async def close(self, recovery: Recovery, notes: Sequence[Member] = ()) -> Record:
         """End a recovery."""
         record = self.records[recovery.recovery_id]
         if record.open:
             self._writable(recovery)
-        self._put(replace(recovery, steps=record.recovery.steps), is_open=False)
+        self._put(replace(recovery, steps=record.recovery.steps), notes, is_open=False)
         return self.records[recovery.recovery_id]
 
     async def get(self, recovery_id: str) -> Record:
@@ -174,7 +189,8 @@ class FakeJournal:
         assert record.open
         return record
 
-    def _put(self, recovery: Recovery, *, is_open: bool) -> None:
+    def _put(self, recovery: Recovery, notes: Sequence[Member], *, is_open: bool) -> None:
+        cluster_records.note(self.primaries, recovery.cluster_id, notes)
         self.writes += 1
         closed = None if is_open else datetime.now(UTC)
         record = Record(recovery, is_open, recovery.fencing_token, self.writes, close_time=closed)
@@ -214,7 +230,12 @@ class FakeDirectory:
         self._answers: dict[str, PublishedPrimary] = {}
 
     async def publish(
-        self, request_id: str, fencing_token: int, primary: PublishedPrimary, recovery_id: str
+        self,
+        request_id: str,
+        fencing_token: int,
+        primary: PublishedPrimary,
+        recovery_id: str,
+        notes: Sequence[Member] = (),
     ) -> PublishedPrimary:
         """Write an entry, once per request id."""
         del fencing_token
@@ -223,9 +244,20 @@ class FakeDirectory:
             same = before is not None and before.endpoint == primary.endpoint
             if not same and (before is None or recovery_id or before.epoch == primary.epoch):
                 epoch = before.epoch + 1 if before is not None else 1
-                self.primaries[primary.cluster_id] = replace(primary, epoch=epoch, recovery_id=recovery_id)
+                cluster_records.publish(self.primaries, replace(primary, epoch=epoch, recovery_id=recovery_id), notes)
+            elif same:
+                cluster_records.note(self.primaries, primary.cluster_id, notes)
             self._answers[request_id] = self.primaries[primary.cluster_id]
         return self._answers[request_id]
+
+    async def note_members(
+        self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
+    ) -> PublishedPrimary:
+        """Change the members, if the entry is current."""
+        del fencing_token
+        if self.primaries[entry.cluster_id].version == entry.version:
+            cluster_records.note(self.primaries, entry.cluster_id, notes, removed)
+        return self.primaries[entry.cluster_id]
 
 
 class FakeConsent:

@@ -59,7 +59,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "970aff4f9a8ccbc71c5c19e8ecf3d522"
+DIGEST = "1c9cbc786d7738671f3f7c3a617ed6ac"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

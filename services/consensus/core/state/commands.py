@@ -197,14 +197,61 @@ class StepWrite(Struct, frozen=True):
     instance: str = ""
 
 
+class Role(IntEnum):
+    """Role of a server in its cluster; the numbers are those of the proto enum."""
+
+    PRIMARY = 1
+    REPLICA = 2
+    CLAIMED = 3
+    DEPOSED = 4
+    FENCED = 5
+    DIVERGED = 6
+    COPYING = 7
+    LEFT = 8
+
+
+class ClusterMember(Struct, frozen=True, array_like=True):
+    """A server in the record of a cluster, or a note that replaces it; fields as in `cluster.proto`."""
+
+    server_uuid: str
+    endpoint: str
+    role: Role
+    process: int = 0
+    failures: int = 0
+    next_try_ms: int | None = None
+    position: str = ""
+
+
+class Pause(Struct, frozen=True, array_like=True):
+    """The pause of a cluster; `end_ms` None = until it is resumed."""
+
+    owner: str
+    reason: str
+    end_ms: int | None = None
+
+
+class UpdateCluster(LogCommand, frozen=True):
+    """Change the record of a cluster; fields as in `UpdateClusterRequest`, unset = unchanged."""
+
+    fencing_token: int
+    cluster_id: str
+    expected_version: int
+    notes: tuple[ClusterMember, ...] = ()
+    removed: tuple[str, ...] = ()
+    forgotten: tuple[str, ...] = ()
+    pause: Pause | UnsetType | None = UNSET
+    partner: str | UnsetType = UNSET
+
+
 class RegisterRecovery(LogCommand, frozen=True):
     """Open a recovery (F7), with its first steps.
 
     Attributes:
         block_period_ms: Anti-flapping period; 0 = none.
-        automatic: Not requested by an operator: downtimes and the global switch can block it.
+        automatic: Not requested by an operator: downtimes, a pause and the global switch can block it.
         policy_revision: Revision of the policies that the caller has checked; 0 = not checked.
         expected_epoch: Epoch that the cluster must have; None = not checked.
+        expected_version: Version that the record of the cluster must have; None = not checked.
     """
 
     recovery_id: str
@@ -217,6 +264,8 @@ class RegisterRecovery(LogCommand, frozen=True):
     automatic: bool = False
     policy_revision: int = 0
     expected_epoch: int | None = None
+    expected_version: int | None = None
+    notes: tuple[ClusterMember, ...] = ()
 
 
 class AdoptRecovery(LogCommand, frozen=True):
@@ -233,6 +282,7 @@ class RecordSteps(LogCommand, frozen=True):
     fencing_token: int
     steps: tuple[StepWrite, ...]
     recovery_data: bytes
+    notes: tuple[ClusterMember, ...] = ()
 
 
 class CloseRecovery(LogCommand, frozen=True):
@@ -242,6 +292,7 @@ class CloseRecovery(LogCommand, frozen=True):
     fencing_token: int
     data: bytes
     successful: bool
+    notes: tuple[ClusterMember, ...] = ()
 
 
 class NoteStop(LogCommand, frozen=True):
@@ -288,6 +339,7 @@ class PublishPrimary(LogCommand, frozen=True):
     server_uuid: str
     recovery_id: str
     replaced_epoch: int = 0
+    notes: tuple[ClusterMember, ...] = ()
 
 
 Command = (
@@ -301,6 +353,7 @@ Command = (
     | NoteStop
     | AcknowledgeRecoveries
     | PublishPrimary
+    | UpdateCluster
     | RegistryCommand
     | EndDue
     | GroupCommand

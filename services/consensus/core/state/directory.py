@@ -138,7 +138,7 @@ class PrimaryDirectory:
     def publish(self, index: int, now_ms: int, command: PublishPrimary) -> tuple[tuple[Change, ...], PublishedPrimary]:
         """Publish a primary and return the resulting entry, which stays if the server is the same."""
         before = self._primaries.get(command.cluster_id)
-        if before is not None and _same_server(before, command):
+        if before is not None and is_same_server(before, command):
             return (), before
         if before is not None and not command.recovery_id and before.epoch != command.replaced_epoch:
             return (), before
@@ -161,7 +161,7 @@ class PrimaryDirectory:
         return (put(PRIMARIES, primary.to_row()),), primary
 
 
-def _same_server(before: PublishedPrimary, command: PublishPrimary) -> bool:
+def is_same_server(before: PublishedPrimary, command: PublishPrimary) -> bool:
     published = before.host, before.port, before.server_uuid
     return published == (command.host, command.port, command.server_uuid)
 
@@ -169,7 +169,7 @@ def _same_server(before: PublishedPrimary, command: PublishPrimary) -> bool:
 def _former_primaries(before: PublishedPrimary | None, command: PublishPrimary) -> tuple[FormerPrimary, ...]:
     if before is None:
         return ()
-    if _same_server(before, command):
+    if is_same_server(before, command):
         return before.former
     ended = FormerPrimary(before.host, before.port, before.server_uuid, before.epoch)
     return (ended, *before.former)[:MAX_FORMER]

@@ -1,4 +1,4 @@
-"""The replicated state machine: leases, journal, directory, registry and the group version.
+"""The replicated state machine: leases, journal, directory, cluster records, registry and the group version.
 
 `apply` is a pure function of state and entry: no clock, no randomness, no process-dependent order (A1). It returns
 exactly the row changes that the store writes and the digest covers (A4). A refusal is a result, the same on every
@@ -19,8 +19,10 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from services.consensus.core.errors import Paused
 from services.consensus.core.raft.model import NO_MEMBERS, Configuration, encode_configuration
 from services.consensus.core.state.audit import AuditLog
+from services.consensus.core.state.clusters import ClusterRecords
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AddAuditRecords,
@@ -28,6 +30,7 @@ from services.consensus.core.state.commands import (
     BeginReplacement,
     CancelReplacement,
     CloseRecovery,
+    ClusterMember,
     Command,
     EndDue,
     ExpireLease,
@@ -40,9 +43,11 @@ from services.consensus.core.state.commands import (
     RegisterRecovery,
     RegistryCommand,
     ReleaseLease,
+    Role,
     UnknownCommand,
+    UpdateCluster,
 )
-from services.consensus.core.state.directory import PrimaryDirectory, PublishedPrimary
+from services.consensus.core.state.directory import PrimaryDirectory, PublishedPrimary, is_same_server
 from services.consensus.core.state.group import (
     MAX_GROUP_VERSION,
     GroupTable,
@@ -69,6 +74,7 @@ from services.consensus.core.state.requests import (
 from services.consensus.core.state.rows import (
     ACKNOWLEDGEMENTS,
     AUDIT,
+    CLUSTERS,
     LEASES,
     RECOVERIES,
     REQUESTS,
@@ -79,7 +85,8 @@ from services.consensus.core.state.rows import (
     canonical,
 )
 from services.consensus.core.state.trust import revocations_of
-from services.shared.runtime.errors import DomainError, EpochChanged, StaleFencingToken
+from services.shared.runtime.errors import DomainError, EpochChanged, RecordChanged, StaleFencingToken
+from services.shared.topology.key import InstanceKey
 
 RECOVERY_LEASE: Final = "recovery"
 """Name of the lease whose fencing token is required for all writes to the journal and the directory."""
@@ -136,6 +143,7 @@ class Machine:
         self.leases = LeaseTable(LeaseGrant.from_row(*row) for row in rows.get(LEASES, ()))
         self.journal = Journal(_recoveries(rows))
         self.directory = PrimaryDirectory(rows, mark.applied_index)
+        self.clusters = ClusterRecords(rows.get(CLUSTERS, ()), mark.applied_index)
         self.registry = Registry(rows)
         self.group = GroupTable(rows)
         self.replacements = ReplacementTable(rows)
@@ -149,6 +157,7 @@ class Machine:
             self.leases,
             self.journal,
             self.directory,
+            self.clusters,
             self.registry,
             self.group,
             self.replacements,
@@ -216,8 +225,8 @@ class Machine:
         self, index: int, term: int, now_ms: int, command: Command | None
     ) -> tuple[tuple[Change, ...], Result]:
         match command:  # Steps first, because most entries record steps.
-            case RecordSteps() | RegisterRecovery() | AdoptRecovery() | CloseRecovery():
-                return self._write_journal(index, now_ms, command)
+            case RecordSteps() | RegisterRecovery() | AdoptRecovery() | CloseRecovery() | UpdateCluster():
+                return self._write_under_lease(index, now_ms, command)
             case None | EndDue() | AddAuditRecords():
                 return (), None
             case GrantLease():
@@ -254,26 +263,48 @@ class Machine:
             case CancelReplacement():
                 return self.replacements.cancel(index, command.replacement_id)
 
-    def _write_journal(
-        self, index: int, now_ms: int, command: RegisterRecovery | AdoptRecovery | RecordSteps | CloseRecovery
+    def _write_under_lease(
+        self,
+        index: int,
+        now_ms: int,
+        command: RegisterRecovery | AdoptRecovery | RecordSteps | CloseRecovery | UpdateCluster,
     ) -> tuple[tuple[Change, ...], Result]:
         if not self.leases.is_live(RECOVERY_LEASE, command.fencing_token):
             return (), self._stale(command.fencing_token)
+        result: Result
         match command:
             case RecordSteps():
-                return self.journal.record_steps(index, now_ms, command)
+                changes, result = self.journal.record_steps(index, now_ms, command)
             case RegisterRecovery():
-                refusal = self._changed_epoch(command) or self.registry.gate(now_ms, command)
-                return self.journal.register(index, now_ms, command, refusal)
+                refusal = self._outdated(command) or self.registry.gate(now_ms, command)
+                changes, result = self.journal.register(
+                    index, now_ms, command, refusal or self._paused(now_ms, command)
+                )
+            case CloseRecovery():
+                changes, result = self.journal.close(index, now_ms, command)
             case AdoptRecovery():
                 return self.journal.adopt(index, command)
-            case CloseRecovery():
-                return self.journal.close(index, now_ms, command)
+            case UpdateCluster():
+                return self.clusters.update(index, command), None
+        # A refused or repeated write changes no rows, and must not change a role either.
+        if changes and command.notes and (recovery := self.journal.get(command.recovery_id)) is not None:
+            changes += self.clusters.note(index, recovery.cluster_id, command.notes)
+        return changes, result
 
-    def _changed_epoch(self, command: RegisterRecovery) -> EpochChanged | None:
-        primary, expected = self.directory.get(command.cluster_id), command.expected_epoch
-        current = 0 if primary is None else primary.epoch
-        return None if expected is None or expected == current else EpochChanged(current, expected)
+    def _outdated(self, command: RegisterRecovery) -> EpochChanged | RecordChanged | None:
+        primary = self.directory.get(command.cluster_id)
+        epoch, version = (0, 0) if primary is None else (primary.epoch, self.clusters.get(command.cluster_id).version)
+        if command.expected_epoch is not None and command.expected_epoch != epoch:
+            return EpochChanged(epoch, command.expected_epoch)
+        if command.expected_version is not None and command.expected_version != version:
+            return RecordChanged(version, command.expected_version)
+        return None
+
+    def _paused(self, now_ms: int, command: RegisterRecovery) -> Paused | None:
+        pause = self.clusters.get(command.cluster_id).pause
+        if not command.automatic or pause is None or (pause.end_ms is not None and pause.end_ms <= now_ms):
+            return None
+        return Paused(command.cluster_id, pause.owner, pause.reason)
 
     def _publish(self, index: int, now_ms: int, command: PublishPrimary) -> tuple[tuple[Change, ...], Result]:
         fingerprint = _fingerprint(command)
@@ -283,11 +314,15 @@ class Machine:
         if not self.leases.is_live(RECOVERY_LEASE, command.fencing_token):
             return (), self._stale(command.fencing_token)
         changes, primary = self.directory.publish(index, now_ms, command)
-        if not changes:
+        if not is_same_server(primary, command):
             return (), primary
+        member = ClusterMember(command.server_uuid, str(InstanceKey(command.host, command.port)), Role.PRIMARY)
+        roles = self.clusters.publish(index, command.cluster_id, member, command.notes, new_epoch=bool(changes))
+        if not changes:
+            return roles, primary
         successor = self.journal.note_successor(index, command.recovery_id, f"{command.host}:{command.port}")
         record = RequestRecord(command.request_id, fingerprint, index, now_ms, encode_answer(primary))
-        return (*changes, *successor, *self._requests.remember(record)), primary
+        return (*changes, *roles, *successor, *self._requests.remember(record)), primary
 
     def _stale(self, offered: int) -> StaleFencingToken:
         return StaleFencingToken(newest=self.newest_token(), offered=offered)
@@ -313,8 +348,8 @@ def _recoveries(rows: Mapping[str, Iterable[Any]]) -> Iterable[RecoveryRecord]:
 
 
 def _fingerprint(command: PublishPrimary) -> bytes:
-    # Without the fencing token: a request that is repeated after a new grant is still the same request.
-    return fingerprint_of(replace(command, request_id="", fencing_token=0))
+    # A request that is repeated after a new grant, with notes from newer readings, is still the same request.
+    return fingerprint_of(replace(command, request_id="", fencing_token=0, notes=()))
 
 
 def _chain(digest: bytes, index: int, content: bytes) -> bytes:

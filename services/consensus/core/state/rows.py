@@ -38,6 +38,7 @@ STEPS: Final = "state_step"
 STOPS: Final = "state_stop"
 ACKNOWLEDGEMENTS: Final = "state_acknowledgement"
 PRIMARIES: Final = "state_primary"
+CLUSTERS: Final = "state_cluster"
 RESTORES: Final = "state_restore"
 REQUESTS: Final = "state_request"
 ITEMS: Final = "state_item"
@@ -75,6 +76,7 @@ SHAPES: Final[dict[str, TableShape]] = {
         ("cluster_id",),
         ("alias", "host", "port", "server_uuid", "epoch", "publish_ms", "recovery_id", "former", "log_index"),
     ),
+    CLUSTERS: TableShape(("cluster_id",), ("data",)),
     RESTORES: TableShape(("id",), ("log_index", "first_epoch")),
     REQUESTS: TableShape(("request_id",), ("fingerprint", "log_index", "stamp_ms", "result")),
     ITEMS: TableShape(

@@ -189,6 +189,9 @@ def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | N
                 f"{target} is in downtime until {facts.get('until', 'it is ended')}, set by {_by(facts)}; "
                 f"`primacy downtime end {target}` ends it, or start the recovery by hand"
             )
+        case "PAUSED":
+            blocker = BlockerKind.PAUSED
+            sentence = f"the cluster was paused by {_by(facts)}; `primacy resume {facts.get('cluster_id')}` resumes it"
         case "RECOVERIES_DISABLED":
             blocker = BlockerKind.RECOVERIES_DISABLED
             sentence = (

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
+from services.recovery.core.model.member import Member, Pause
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
 from services.shared.topology.key import InstanceKey
@@ -77,6 +78,7 @@ class BlockerKind(enum.Enum):
     RECOVERIES_DISABLED = "recoveries_disabled"
     BRAKE = "brake"
     MAINTENANCE = "maintenance"
+    PAUSED = "paused"
     OBSERVERS = "observers"
     DETECTION_HOOK = "detection_hook"
 
@@ -118,10 +120,14 @@ class ReplacedPrimary:
 
 @dataclass(frozen=True, slots=True)
 class PublishedPrimary:
-    """An entry of the directory: the primary of a cluster; fields as in `Primary` of `primary.proto`.
+    """The record of a cluster: its primary and its members; fields as in `Primary` and `ClusterRecord` of the protos.
 
     Attributes:
         log_index: Log index of the entry: larger is newer, across all clusters; 0 = not known.
+        version: Increases with every change of the primary, the members, the pause or the partner.
+        members: Including the primary, by endpoint. Empty: the cluster was forgotten, or has joined another one.
+        partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
+        forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
     """
 
     cluster_id: str
@@ -133,6 +139,17 @@ class PublishedPrimary:
     log_index: int = 0
     publish_time: datetime | None = None
     recovery_id: str = ""
+    version: int = 0
+    members: tuple[Member, ...] = ()
+    pause: Pause | None = None
+    partner: str = ""
+    forgotten: frozenset[str] = frozenset()
+
+    def member(self, server_uuid: str) -> Member | None:
+        return next((member for member in self.members if member.server_uuid == server_uuid), None)
+
+    def is_paused(self, now: datetime) -> bool:
+        return self.pause is not None and self.pause.is_active(now)
 
     @property
     def former_uuids(self) -> set[str]:

@@ -122,7 +122,11 @@ class PromotionPosition:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """A recovery. Fields as in `recovery.proto`."""
+    """A recovery. Fields as in `recovery.proto`.
+
+    Attributes:
+        expected_version: Version that the record of the cluster must have at registration; None = any. Not stored.
+    """
 
     recovery_id: str
     kind: RecoveryKind
@@ -162,6 +166,7 @@ class Recovery:
     promotion_position: PromotionPosition | None = None
     waivers: tuple[str, ...] = ()
     expected_epoch: int | None = None
+    expected_version: int | None = None
     trace_id: str = ""
     parent_span_id: str = ""
 

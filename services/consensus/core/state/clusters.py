@@ -1,0 +1,164 @@
+"""The record of each cluster: its members with their roles, its pause, its co-primary. Pure.
+
+Recovery decides about roles, and writes them as notes. The rules here are those that must hold whatever it writes: a
+server belongs to one record, and the role `PRIMARY` follows the directory. A record is never deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET, Struct
+from msgspec.structs import replace
+
+from services.consensus.core.state.commands import ClusterMember, Pause, Role, UpdateCluster
+from services.consensus.core.state.rows import CLUSTERS, Change, ChangeIndex, Row, RowsOf, put
+
+MAX_FORGOTTEN: Final = 100
+
+_AFTER_PUBLICATION: Final = {Role.PRIMARY: Role.DEPOSED, Role.CLAIMED: Role.DEPOSED, Role.REPLICA: Role.LEFT}
+_KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING})
+"""Roles that keep a server from taking writes. An outdated one is harmless, and no reading could replace it."""
+
+
+class ClusterRecord(Struct, frozen=True, array_like=True):
+    """What is stored about a cluster beside its primary.
+
+    Attributes:
+        version: Increases with every change of the record or of the cluster's primary; 0 = there is no record.
+        members: By endpoint. Empty: the cluster was forgotten, or its servers have joined others.
+        partner: Server UUID of the declared co-primary; empty = none.
+        forgotten: Server UUIDs whose membership an operator has ended, oldest first, at most `MAX_FORGOTTEN`.
+    """
+
+    cluster_id: str
+    version: int = 0
+    members: tuple[ClusterMember, ...] = ()
+    pause: Pause | None = None
+    partner: str = ""
+    forgotten: tuple[str, ...] = ()
+
+    @property
+    def primary_uuid(self) -> str:
+        return next((member.server_uuid for member in self.members if member.role is Role.PRIMARY), "")
+
+    def to_row(self) -> Row:
+        return self.cluster_id, msgspec.msgpack.encode(self)
+
+    def restored(self) -> ClusterRecord:
+        """Return what remains of the record in an outdated copy of the state."""
+        return replace(self, members=tuple(member for member in self.members if member.role in _KEPT_BY_RESTORE))
+
+
+class ClusterRecords:
+    """The records of all clusters. Each write takes the log index of its entry, and returns the changed rows."""
+
+    def __init__(self, rows: Iterable[Any] = (), applied_index: int = 0) -> None:
+        """Load the rows of the state after the entry `applied_index`."""
+        self._records = {cluster_id: msgspec.msgpack.decode(data, type=ClusterRecord) for cluster_id, data in rows}
+        self._cluster_ids = {
+            member.server_uuid: record.cluster_id for record in self._records.values() for member in record.members
+        }
+        self._changes: ChangeIndex[str] = ChangeIndex(known_from=applied_index)
+
+    def get(self, cluster_id: str) -> ClusterRecord:
+        return self._records.get(cluster_id) or ClusterRecord(cluster_id)
+
+    def all(self) -> tuple[ClusterRecord, ...]:
+        return tuple(self._records.values())
+
+    def changed_since(self, log_index: int) -> Sequence[str]:
+        """Return the ids of the clusters whose record changed after a log index; all, if that is not known."""
+        touched = self._changes.since(log_index)
+        return list(self._records) if touched is None else touched
+
+    def rows(self) -> dict[str, Sequence[Row]]:
+        return {CLUSTERS: RowsOf(self.all(), ClusterRecord.to_row)}
+
+    def note(self, index: int, cluster_id: str, notes: Sequence[ClusterMember]) -> tuple[Change, ...]:
+        """Add or replace members of an existing record; see `_with_notes`."""
+        if not notes or cluster_id not in self._records:
+            return ()
+        return self._store(index, self._with_notes(self._records[cluster_id], notes))
+
+    def update(self, index: int, command: UpdateCluster) -> tuple[Change, ...]:
+        """Change an existing record, if it has the expected version."""
+        record = self._records.get(command.cluster_id)
+        if record is None or record.version != command.expected_version:
+            return ()
+        ended = {*command.removed, *command.forgotten}
+        if any(member.server_uuid not in ended for member in record.members):  # The primary leaves last.
+            ended.discard(record.primary_uuid)
+        forgotten = dict.fromkeys((*record.forgotten, *(uuid for uuid in command.forgotten if uuid in ended)))
+        record = replace(
+            record,
+            forgotten=tuple(forgotten)[-MAX_FORGOTTEN:],
+            pause=record.pause if command.pause is UNSET else command.pause,
+            partner=record.partner if command.partner is UNSET else command.partner,
+        )
+        return self._store(index, self._with_notes(_without(record, ended), command.notes))
+
+    def publish(
+        self, index: int, cluster_id: str, primary: ClusterMember, notes: Sequence[ClusterMember], *, new_epoch: bool
+    ) -> tuple[Change, ...]:
+        """Give the role `PRIMARY` to the server that the directory names, and apply notes after that."""
+        record = self.get(cluster_id)
+        members = {member.server_uuid: member for member in record.members}
+        if record.primary_uuid == primary.server_uuid != "":
+            members[primary.server_uuid] = replace(members[primary.server_uuid], endpoint=primary.endpoint)
+        elif new_epoch or self._may_note(cluster_id, primary.server_uuid):
+            members = {uuid: _after_publication(member) for uuid, member in members.items()}
+            if primary.server_uuid:
+                position = members.get(primary.server_uuid, primary).position
+                members[primary.server_uuid] = replace(primary, position=position)
+            if record.partner == primary.server_uuid:
+                record = replace(record, partner=record.primary_uuid)
+        record = self._with_notes(replace(record, members=tuple(members.values())), notes)
+        return self._store(index, record, always=new_epoch)
+
+    def _may_note(self, cluster_id: str, server_uuid: str) -> bool:
+        """Return whether a server has an identity, and is not the primary of another cluster."""
+        other = self._cluster_ids.get(server_uuid, cluster_id)
+        return bool(server_uuid) and (other == cluster_id or self._records[other].primary_uuid != server_uuid)
+
+    def _with_notes(self, record: ClusterRecord, notes: Sequence[ClusterMember]) -> ClusterRecord:
+        """Return a record with notes, which neither give nor take the role `PRIMARY`, also in another cluster."""
+        members, primary_uuid = {member.server_uuid: member for member in record.members}, record.primary_uuid
+        for note in notes:
+            if note.server_uuid == primary_uuid != "":
+                members[primary_uuid] = replace(note, role=Role.PRIMARY, endpoint=members[primary_uuid].endpoint)
+            elif note.role is not Role.PRIMARY and self._may_note(record.cluster_id, note.server_uuid):
+                members[note.server_uuid] = note
+        return replace(
+            record,
+            members=tuple(sorted(members.values(), key=lambda member: (member.endpoint, member.server_uuid))),
+            forgotten=tuple(uuid for uuid in record.forgotten if uuid not in members),
+        )
+
+    def _store(self, index: int, record: ClusterRecord, *, always: bool = False) -> tuple[Change, ...]:
+        """Store a record that has changed, and take its members out of other records."""
+        if record == self.get(record.cluster_id) and not always:
+            return ()
+        uuids = {member.server_uuid for member in record.members}
+        others = {self._cluster_ids[uuid] for uuid in uuids if uuid in self._cluster_ids} - {record.cluster_id}
+        changed = (*(_without(self._records[other], uuids) for other in sorted(others)), record)
+        return tuple(self._put(index, record) for record in changed)
+
+    def _put(self, index: int, record: ClusterRecord) -> Change:
+        for member in self.get(record.cluster_id).members:
+            del self._cluster_ids[member.server_uuid]
+        self._cluster_ids.update((member.server_uuid, record.cluster_id) for member in record.members)
+        stored = self._records[record.cluster_id] = replace(record, version=record.version + 1)
+        self._changes.note(record.cluster_id, index)
+        return put(CLUSTERS, stored.to_row())
+
+
+def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
+    members = tuple(member for member in record.members if member.server_uuid not in server_uuids)
+    return replace(record, members=members, partner="" if record.partner in server_uuids else record.partner)
+
+
+def _after_publication(member: ClusterMember) -> ClusterMember:
+    return replace(member, role=_AFTER_PUBLICATION.get(member.role, member.role), failures=0, next_try_ms=None)

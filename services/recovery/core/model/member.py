@@ -1,0 +1,55 @@
+"""The members of a cluster with their roles, and its pause, as the record of the cluster stores them."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+from datetime import datetime
+
+from services.shared.topology.key import InstanceKey
+
+
+class Role(enum.Enum):
+    """What a server is in its cluster; described in `cluster.proto`."""
+
+    PRIMARY = "primary"
+    REPLICA = "replica"
+    CLAIMED = "claimed"
+    DEPOSED = "deposed"
+    FENCED = "fenced"
+    DIVERGED = "diverged"
+    COPYING = "copying"
+    LEFT = "left"
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A server in the record of a cluster, identified by its UUID.
+
+    Attributes:
+        process: Start, in Unix seconds, of the mysqld process in which it was last confirmed read-only (the primary:
+            writable); 0 = not confirmed.
+        failures: Number of automatic procedures for it that have failed in a row.
+        next_try_time: No automatic procedure for it starts earlier; stored in whole milliseconds.
+        position: A GTID set or position that it is known to have had; empty = not known.
+    """
+
+    server_uuid: str
+    endpoint: InstanceKey
+    role: Role
+    process: int = 0
+    failures: int = 0
+    next_try_time: datetime | None = None
+    position: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """An operator has paused a cluster; `end_time` None = until it is resumed. An expired pause stays in the record."""
+
+    owner: str
+    reason: str
+    end_time: datetime | None
+
+    def is_active(self, now: datetime) -> bool:
+        return self.end_time is None or now < self.end_time

@@ -1,0 +1,155 @@
+"""The records of clusters: what a publication, a note and a restore do to roles."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from services.consensus.core.errors import Paused
+from services.consensus.core.state.clusters import MAX_FORGOTTEN
+from services.consensus.core.state.commands import (
+    CloseRecovery,
+    ClusterMember,
+    Command,
+    GrantLease,
+    Pause,
+    Phase,
+    PublishPrimary,
+    RecordSteps,
+    RegisterRecovery,
+    Role,
+    StepWrite,
+    UpdateCluster,
+)
+from services.consensus.core.state.machine import RECOVERY_LEASE, Machine, Result
+from services.consensus.core.state.recovery_record import RecoveryRecord
+from services.consensus.core.state.restore import restored
+from services.shared.runtime.errors import RecordChanged, StaleFencingToken
+
+TOKEN = 1
+
+
+def member(name: str, role: Role, **fields: Any) -> ClusterMember:
+    return ClusterMember(name, f"{name}:3306", role, **fields)
+
+
+class Group:
+    """A state machine with the lease of recovery, and cluster `c1` whose primary is `p`."""
+
+    def __init__(self, *notes: ClusterMember) -> None:
+        self.machine, self.now_ms = Machine(), 1_000
+        self.apply(GrantLease(RECOVERY_LEASE, 1, "session"))
+        self.publish("p", *notes)
+
+    def apply(self, command: Command) -> Result:
+        return self.machine.apply(self.machine.mark.applied_index + 1, 1, self.now_ms, command).result
+
+    def publish(self, name: str, *notes: ClusterMember, cluster_id: str = "c1", recovery_id: str = "r0") -> None:
+        request_id = str(self.machine.mark.applied_index)
+        self.apply(PublishPrimary(request_id, TOKEN, cluster_id, "", name, 3306, name, recovery_id, notes=notes))
+
+    def update(self, *notes: ClusterMember, cluster_id: str = "c1", **fields: Any) -> None:
+        self.apply(UpdateCluster(TOKEN, cluster_id, self.machine.clusters.get(cluster_id).version, notes, **fields))
+
+    def roles(self, cluster_id: str = "c1") -> dict[str, str]:
+        return {server.server_uuid: server.role.name for server in self.machine.clusters.get(cluster_id).members}
+
+
+def test_publication_deposes_the_old_primary_and_other_claims_and_ends_every_back_off() -> None:
+    group = Group(
+        member("a", Role.CLAIMED, process=5),
+        member("b", Role.CLAIMED, process=6),
+        member("c", Role.REPLICA),
+        member("d", Role.DIVERGED, failures=2, next_try_ms=9),
+        member("e", Role.REPLICA),
+    )
+    group.publish("a", member("e", Role.REPLICA))
+    assert group.machine.clusters.get("c1").members == (
+        member("a", Role.PRIMARY),
+        member("b", Role.DEPOSED, process=6),
+        member("c", Role.LEFT),
+        member("d", Role.DIVERGED),
+        member("e", Role.REPLICA),
+        member("p", Role.DEPOSED),
+    )
+
+
+def test_refused_publication_changes_no_role() -> None:
+    group = Group(member("a", Role.REPLICA))
+    group.publish("a", member("b", Role.REPLICA), recovery_id="")
+    assert group.roles() == {"a": "REPLICA", "p": "PRIMARY"}
+
+
+def test_note_neither_gives_nor_takes_the_primary_role() -> None:
+    group = Group(member("a", Role.REPLICA))
+    group.update(member("a", Role.PRIMARY), member("p", Role.FENCED, process=7))
+    assert group.machine.clusters.get("c1").members == (member("a", Role.REPLICA), member("p", Role.PRIMARY, process=7))
+
+
+def test_server_belongs_to_one_record() -> None:
+    group = Group(member("a", Role.DEPOSED))
+    group.publish("q", member("a", Role.REPLICA), member("p", Role.REPLICA), cluster_id="c2")
+    assert (group.roles(), group.roles("c2")) == ({"p": "PRIMARY"}, {"a": "REPLICA", "q": "PRIMARY"})
+    group.machine = Machine(group.machine.mark, group.machine.tables())
+    group.update(member("a", Role.REPLICA))
+    assert group.roles("c2") == {"q": "PRIMARY"}
+
+
+def test_update_needs_the_current_version_and_lease_and_does_not_wake_applications() -> None:
+    group = Group()
+    index, notes = group.machine.mark.applied_index, (member("a", Role.REPLICA),)
+    group.apply(UpdateCluster(TOKEN, "c1", 0, notes))
+    assert isinstance(group.apply(UpdateCluster(TOKEN + 1, "c1", 1, notes)), StaleFencingToken)
+    assert group.roles() == {"p": "PRIMARY"}
+    group.update(*notes)
+    group.update(*notes)
+    assert group.machine.clusters.get("c1").version == 2
+    assert group.machine.clusters.changed_since(index) == ["c1"]
+    assert not group.machine.directory.changed_since(index)
+
+
+def test_primary_is_forgotten_only_with_its_cluster_and_the_list_is_bounded() -> None:
+    group = Group(member("a", Role.REPLICA), member("b", Role.REPLICA))
+    group.update(forgotten=("p", "a"))
+    assert (group.roles(), group.machine.clusters.get("c1").forgotten) == ({"b": "REPLICA", "p": "PRIMARY"}, ("a",))
+    group.update(member("a", Role.REPLICA))
+    assert not group.machine.clusters.get("c1").forgotten
+    group.update(forgotten=(*map(str, range(MAX_FORGOTTEN)), "a", "b", "p"))
+    forgotten = group.machine.clusters.get("c1").forgotten
+    assert (group.roles(), len(forgotten), forgotten[-1]) == ({}, MAX_FORGOTTEN, "p")
+
+
+def test_notes_of_a_recovery_take_effect_with_its_writes_and_only_once() -> None:
+    group = Group()
+    claim = (member("a", Role.CLAIMED),)
+    outdated = RegisterRecovery("r1", TOKEN, "c1", "p:3306", b"", 0, expected_version=0, notes=claim)
+    assert (group.apply(outdated), group.roles()) == (RecordChanged(1, 0), {"p": "PRIMARY"})
+    register = RegisterRecovery("r1", TOKEN, "c1", "p:3306", b"", 0, expected_version=1, notes=claim)
+    group.apply(register)
+    assert group.roles()["a"] == "CLAIMED"
+    group.apply(RecordSteps("r1", TOKEN, (StepWrite(1, Phase.INTENT, None, b""),), b"", (member("a", Role.COPYING),)))
+    assert isinstance(group.apply(register), RecoveryRecord)
+    assert group.roles()["a"] == "COPYING"
+    group.apply(CloseRecovery("r1", TOKEN, b"", successful=False, notes=(member("a", Role.REPLICA),)))
+    assert group.roles()["a"] == "REPLICA"
+
+
+def test_pause_refuses_automatic_recoveries_until_it_expires() -> None:
+    group = Group()
+    group.update(pause=Pause("ann", "upgrade", 2_000))
+    register = RegisterRecovery("r1", TOKEN, "c1", "p:3306", b"", 0, automatic=True)
+    assert group.apply(register) == Paused("c1", "ann", "upgrade")
+    group.now_ms = 2_000
+    assert isinstance(group.apply(register), RecoveryRecord)
+
+
+def test_promotion_of_the_partner_makes_the_old_primary_the_partner() -> None:
+    group = Group(member("a", Role.REPLICA))
+    group.update(partner="a")
+    group.publish("a")
+    assert group.machine.clusters.get("c1").partner == "p"
+
+
+def test_restore_keeps_only_the_roles_that_keep_a_server_from_taking_writes() -> None:
+    group = Group(*(member(role.name.lower(), role) for role in Role))
+    group.machine = restored(group.machine, 2, 5_000)
+    assert set(group.roles().values()) == {"DEPOSED", "FENCED", "DIVERGED", "COPYING"}
