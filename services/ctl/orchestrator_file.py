@@ -70,7 +70,6 @@ _POLICY_DURATIONS: Final = {
     "RecoveryPeriodBlockSeconds": "block_period",
     "FailMasterPromotionOnLagMinutes": "fail_promotion_on_lag",
     "ReasonableMaintenanceReplicationLagSeconds": "reasonable_maintenance_lag",
-    "MasterFailoverLostInstancesDowntimeMinutes": "lost_downtime",
 }
 """Of two keys for one field, the later one applies, as in orchestrator."""
 _GROUP_DURATIONS: Final = {
@@ -91,6 +90,7 @@ _REASONS: Final = (
         "AuditLogFile|AuditToBackendDB|Debug|EnableSyslog",
         "see `primacy audit`, and the settings audit_log and log_level",
     ),
+    (".*LostInstancesDowntime.*", "a lost replica has the role `left` until it rejoins, and no downtime"),
     ("ClusterNameToAlias", "use `primacy name set`, or the group cluster_alias of discovery.host_pattern"),
     ("RecoverIntermediateMasterClusterFilters", "the mode of a cluster applies to all its recoveries"),
     (".*SemiSync.*", "choose a durability with `primacy policy set`"),

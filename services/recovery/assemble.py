@@ -38,7 +38,6 @@ from services.recovery.api.recovery_server import (
     topology_servicer,
 )
 from services.recovery.clients.consensus_client import ConsensusClient
-from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch, Logins
@@ -168,17 +167,9 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         )
         caller = HookCaller(ports.open_hook_channel, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
         stack.callback(caller.close)
-        lost = LostDowntimes(
-            consensus,
-            node_state,
-            lambda cluster_id: policies.policy(cluster_id).lost_downtime,
-            lambda: holder.live and node_state.leadership.local,
-        )
         by_kind: dict[StepKind, SideEffectHandler] = {
             StepKind.HOOK: caller.execute,
             StepKind.STORE: calls.of_stores(stores.execute),
-            StepKind.DOWNTIME: lost.execute,
-            StepKind.END_DOWNTIME: lost.execute,
         }
         changed = asyncio.Event()
         session_id = str(new_uuid())
@@ -196,7 +187,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             executor,
             stops,
             settings.drain_timeout,
-            SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, lost.end),
+            SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call),
             agents,
         )
         app = RecoveryApp(node)
@@ -270,7 +261,6 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(keys.run),
                     stores.run(),
                     proxies.run(),
-                    lost.run(),
                     apart(durability.run),
                     *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                     apart(partial(notifier.watch, events, lost_quorum)),

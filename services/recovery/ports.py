@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol
@@ -132,13 +132,6 @@ class Consensus(Protocol):
             removed: Server UUIDs. The primary is removed only together with all other members.
         """
 
-    async def begin_downtime(
-        self, request_id: str, instance: InstanceKey, owner: str, reason: str, length: timedelta
-    ) -> None: ...
-
-    async def end_downtime(self, request_id: str, instance: InstanceKey, owner: str, reason: str) -> None:
-        """End the downtime of an instance; harmless if it has none."""
-
     async def acknowledge(self, owner: str, comment: str, which: RecoverySelection) -> int:
         """Acknowledge recoveries; return how many were not acknowledged before.
 
@@ -159,14 +152,12 @@ class SideEffectHandlers:
 
     Attributes:
         call: Calls a hook outside a recovery, within the hook's timeout.
-        end_downtime: Ends the downtime of a replica that a recovery lost.
     """
 
     hooks: Hooks
     stores: tuple[str, ...]
     by_kind: Mapping[StepKind, SideEffectHandler]
     call: CallHook
-    end_downtime: Callable[[InstanceKey], Awaitable[None]]
 
 
 LockOut = Callable[[], tuple[Step, LeaseGuard] | None]

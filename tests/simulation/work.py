@@ -40,7 +40,17 @@ CommandT_co = TypeVar("CommandT_co", bound=Command | None, covariant=True)
 LIMITS: Final = StepLimits()
 READ_S: Final = 1.0
 _PAUSES_S: Final = (0.005, 0.01, 0.02, 0.05)
-_RESULTS: Final = ("dynamic", "static", "replication", "connections", "filters", "semi_sync", "status", "settings")
+_RESULTS: Final = (
+    "dynamic",
+    "static",
+    "process",
+    "replication",
+    "connections",
+    "filters",
+    "semi_sync",
+    "status",
+    "settings",
+)
 _FIELDS: Final = (
     "flavor",
     "server_id",
@@ -52,6 +62,7 @@ _FIELDS: Final = (
     "super_read_only",
     "tx_read_only",
     "uptime",
+    "process",
     "mariadb_gtid_state",
 )
 """What `read_server` in `execute/queries.py` reads, besides the channels."""

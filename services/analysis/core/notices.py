@@ -46,7 +46,7 @@ def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
             seen.remedy,
             seen.gtid_set,
             cluster_alias=cluster.alias,
-            downtimed=_in_operator_downtime(view.instances.get(seen.instance), context.now),
+            downtimed=_is_in_downtime(view.instances.get(seen.instance), context.now),
         )
         for kind, check in _CHECKS
         for seen in check(view)
@@ -59,17 +59,15 @@ def reported_notices(view: ClusterView, limits: AnalysisLimits) -> list[Notice]:
     return [notice for notice in check_cluster(view) if notice.instance not in hidden] if view.instances else []
 
 
-def _in_operator_downtime(instance: Instance | None, now: datetime) -> bool:
-    if instance is None or instance.downtime is None:
-        return False
-    return in_downtime(instance, now) and instance.downtime.by_operator
+def _is_in_downtime(instance: Instance | None, now: datetime) -> bool:
+    return instance is not None and in_downtime(instance, now)
 
 
 def _acceptance(instance: Instance, limits: AnalysisLimits, now: datetime) -> str:
     """Return how an operator has accepted the problems of a server; empty = not at all."""
     if instance.maintenance is not None:
         return f"{instance.key} is in maintenance: {instance.maintenance.reason}"
-    if instance.downtime is not None and _in_operator_downtime(instance, now):
+    if instance.downtime is not None and _is_in_downtime(instance, now):
         return f"{instance.key} is in downtime: {instance.downtime.reason}"
     pattern = limits.ignoring(instance.key.host)
     return "" if pattern is None else f"{instance.key} is ignored by the filter {pattern!r}"

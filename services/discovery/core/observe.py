@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from services.discovery.core.membership import mariadb_server_uuid
 from services.discovery.core.replica_reports import Row, Rows, reported_replicas
+from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
     ContactTimes,
@@ -255,6 +256,7 @@ class ProbeRows:
         replication: Rows of the replication status.
         heartbeats: Rows of `select_heartbeats`.
         static: Row of `select_static`.
+        process: Rows of `select_process`.
         replicas: Rows of the replicas statement.
         dump_threads: Rows of the dump threads, if a replica reports no host.
         dump_uuids: Rows of `SELECT_DUMP_UUIDS`, if the replicas have changed.
@@ -275,6 +277,7 @@ class ProbeRows:
     replication: Rows | None = None
     heartbeats: Rows | None = None
     static: Row | None = None
+    process: Rows | None = None
     replicas: Rows | None = None
     dump_threads: Rows | None = None
     dump_uuids: Rows | None = None
@@ -318,6 +321,8 @@ def observe(
         facts["mariadb_gtid_state"] = MariadbGtidState(replica, state)
     if rows.static is not None:
         facts |= _static(previous.key, rows.static)
+    if rows.process is not None:
+        facts["process"] = process_of(rows.process)
     if rows.binary_log is not None:
         facts |= {"binlog_position": _binlog_position(rows.binary_log), "binlog_position_time": now}
     if rows.replicas is not None:

@@ -14,6 +14,7 @@ from typing import Final
 from services.discovery.core.model import ProbeDepth
 from services.discovery.core.observe import SELECT_WSREP
 from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.process import select_process
 from services.shared.mysql.replication_status import (
     SELECT_APPLIERS,
     SELECT_CONNECTIONS,
@@ -181,6 +182,7 @@ def _statements(
         "replication": dialect.show_replication_status,
         "heartbeats": select_heartbeats(dialect) if not dialect.mariadb and (full or is_replica) else "",
         "static": select_static(dialect) if full else "",
+        "process": select_process(dialect) if full else "",
         "settings": SELECT_SETTINGS if full else "",
         "events": SELECT_IDLE_EVENTS if full else "",
         "connections": SELECT_CONNECTIONS if full and not dialect.mariadb else "",

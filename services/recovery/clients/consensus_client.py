@@ -185,27 +185,6 @@ class ConsensusClient:
         response = await _call("", self.records.UpdateCluster(request, **_within()))
         return primary_from_proto(response.record)
 
-    async def begin_downtime(
-        self, request_id: str, instance: InstanceKey, owner: str, reason: str, length: timedelta
-    ) -> None:
-        request = registry_pb2.BeginDowntimeRequest(
-            request_id=request_id,
-            owner=owner,
-            reason=reason,
-            instance=key_to_proto(instance),
-            duration=duration_to_proto(length),
-            force=True,
-        )
-        call = self.registry.BeginDowntime(request, timeout=_WRITE_TIMEOUT_S, metadata=forwarded_caller())
-        await _call("", call)
-
-    async def end_downtime(self, request_id: str, instance: InstanceKey, owner: str, reason: str) -> None:
-        request = registry_pb2.EndDowntimeRequest(
-            request_id=request_id, owner=owner, reason=reason, instance=key_to_proto(instance)
-        )
-        call = self.registry.EndDowntime(request, timeout=_WRITE_TIMEOUT_S, metadata=forwarded_caller())
-        await _call("", call)
-
     async def pin_server_key(self, node: str, instance: InstanceKey, fingerprint: str) -> None:
         """Pin the key of a server; raise `JournalRefused` if another one is pinned, or `JournalUnavailable`."""
         request = state_pb2.PinServerKeyRequest(

@@ -50,7 +50,7 @@ from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import PREEMPTED_BY, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, Step
-from services.recovery.core.plan.returned_server import in_our_downtime, why_role_moved
+from services.recovery.core.plan.returned_server import why_role_moved
 from services.recovery.core.safety.no_avoidable_loss import is_outdated, why_abandons
 from services.recovery.core.situation import instance_of
 from services.shared.registry.policy import Mode
@@ -260,14 +260,11 @@ class FormerPrimaries:
     def _is_left_alone(self, primary: PublishedPrimary, instance: Instance) -> bool:
         mode = self._policies.policy(primary.cluster_id, instance.key).mode
         known = self._policies.topology().instances.get(instance.key, instance)  # With its registry data.
-        downtimed = known.downtime is not None and not in_our_downtime(known)
+        downtimed = known.downtime is not None
         forbidden = self._recoveries.forbids(primary.cluster_id, instance.key) is not None
         return downtimed or known.maintenance is not None or mode is not Mode.ACT or forbidden
 
     async def _fence(self, primary: PublishedPrimary, instance: Instance) -> None:
-        known = self._policies.topology().instances.get(instance.key, instance)
-        if in_our_downtime(known):  # A lost replica, but now a second writable server.
-            await self._node.side_effects.end_downtime(instance.key)
         await self._recoveries.run(fence_of_former(self._node, primary, instance))
 
     def _bring_back(self, primary: PublishedPrimary) -> None:
@@ -322,8 +319,6 @@ class FormerPrimaries:
     async def _attach(self, kind: RecoveryKind, primary: PublishedPrimary, server: Instance) -> None:
         if not server.read_only and not await self._node.executor.is_as_started(server):
             return  # An operator has made it writable.
-        if in_our_downtime(server):  # Consensus refuses automatic recoveries during a downtime.
-            await self._node.side_effects.end_downtime(server.key)
         await self._recoveries.run(replace(attachment(self._node, kind, primary, server), expected_epoch=primary.epoch))
 
 

@@ -24,6 +24,7 @@ from services.recovery.execute.session import FencedSession
 from services.shared.mysql.dialect import MASK, Statement, literal
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.own_writes import continued_write_time, is_harmless
+from services.shared.mysql.process import process_of, select_process
 from services.shared.mysql.read_only import (
     BINDS_ADMINISTRATORS,
     exempting_privilege,
@@ -61,7 +62,6 @@ _MARIADB: Final = (
     " NULL AS super_read_only, NULL AS server_uuid, @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version,"
     " '' AS gtid_mode"
 )
-_UPTIME: Final = "SHOW GLOBAL STATUS LIKE 'Uptime'"
 
 
 def read_server(session: FencedSession, known: Instance) -> Instance:
@@ -82,7 +82,7 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
     flavor, status = dialect.flavor, dialect.show_replication_status
     variables = _MARIADB if dialect.mariadb else _MYSQL
     variables += f", @@GLOBAL.{dialect.transaction_read_only_variable} AS tx_read_only"
-    facts, channels, uptime = session.query(variables, status, _UPTIME)
+    facts, channels, process = session.query(variables, status, select_process(dialect))
     row: Row = facts[0]
     read_only, super_read_only = read_only_of(row)
     state = replace(
@@ -99,7 +99,8 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
         tx_read_only=tx_read_only_of(row),
         channels=with_status_settings(_as_known(known, channels_from_rows(channels)), channels),
         channels_left_over=known.channels_left_over and read_only is False,
-        uptime=reported_span(int(uptime[0]["Value"])) if uptime else None,
+        uptime=reported_span(int(process[0]["uptime"])) if process else None,
+        process=process_of(process),
         mariadb_gtid_state=MariadbGtidState(str(row["replica_position"] or ""), str(row["binlog_state"] or ""))
         if flavor is Flavor.MARIADB
         else None,

@@ -97,7 +97,6 @@ class Policy:
     reasonable_maintenance_lag: timedelta = _field(timedelta(seconds=20), "Maximum lag of a switchover's target.")
     move_events: bool = _field(True, "Enable the scheduled events of the old primary on the new one.")
     detach_lost_replicas: bool = _field(True, "Keep lost replicas from connecting to the former primary.")
-    lost_downtime: timedelta = _field(timedelta(days=365), "Downtime of replicas that a failover lost.")
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
     rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
@@ -130,7 +129,7 @@ _SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), 
 """Anything shorter would let a single slow probe decide."""
 _MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout")
 _MAX_OBSERVERS: Final = 7
-_LONGEST_DOWNTIME: Final = timedelta(days=366)
+_LONGEST_TIMEOUT: Final = timedelta(days=366)
 
 policy_to_proto, _from_proto = mapping(
     Policy,
@@ -186,12 +185,10 @@ def effective_policy(
 def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
     """Yield the name of each field whose value is invalid, with the reason."""
     for name, value in values_of(stored).items():
-        if name in _SHORTEST_TIMEOUTS and not _SHORTEST_TIMEOUTS[name] <= value <= _LONGEST_DOWNTIME:
-            yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_LONGEST_DOWNTIME)}"
+        if name in _SHORTEST_TIMEOUTS and not _SHORTEST_TIMEOUTS[name] <= value <= _LONGEST_TIMEOUT:
+            yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_LONGEST_TIMEOUT)}"
         elif isinstance(value, timedelta) and value <= timedelta() and (value or name not in _MAY_BE_ZERO):
             yield name, "must be longer than 0"
-    if stored.lost_downtime.ToTimedelta() > _LONGEST_DOWNTIME:
-        yield "lost_downtime", f"must be at most {_LONGEST_DOWNTIME.days} days"
     if stored.HasField("min_observers") and not 1 <= stored.min_observers <= _MAX_OBSERVERS:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
     for pattern in stored.promotion_ignore_hosts:

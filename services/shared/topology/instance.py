@@ -9,7 +9,6 @@ import enum
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final
 
 from msgspec import field
 
@@ -40,10 +39,6 @@ class PromotionRule(enum.Enum):
     MUST_NOT = 4
 
 
-LOST_IN_RECOVERY: Final = "lost-in-recovery"
-"""Reason of a downtime that a failover sets for a replica that it lost."""
-
-
 @dataclass(frozen=True, slots=True)
 class Downtime:
     """A period without automatic recovery of an instance."""
@@ -51,11 +46,6 @@ class Downtime:
     owner: str
     reason: str
     end_time: datetime
-
-    @property
-    def by_operator(self) -> bool:
-        """Whether an operator set it; a downtime that a failover set still needs an operator's attention."""
-        return self.reason != LOST_IN_RECOVERY
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +167,7 @@ class Instance(Value, frozen=True):
     shares_uuid: bool = False
     moved: bool = False
     resolves_elsewhere: bool = False
+    process: int = 0
 
     @property
     def address(self) -> InstanceKey | None:

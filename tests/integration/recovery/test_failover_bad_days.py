@@ -65,7 +65,6 @@ async def test_bad_days_of_a_failover_end_in_a_written_state() -> None:
 async def as_deployed(node_state: LabWorld, fleet: Fleet) -> None:
     """Wire the fleet as it was at first; r1 is the better choice."""
     await node_state.as_deployed()
-    node_state.consensus.downtimes.clear()
     node_state.know(fleet["r1"], promotion_rule=PromotionRule.PREFER)
     node_state.know(fleet["r2"], promotion_rule=PromotionRule.NEUTRAL)
 
@@ -99,7 +98,7 @@ async def replica_refuses_to_change_its_source(node_state: LabWorld, fleet: Flee
     assert "denied" in repoint.error
     assert repoint.remaining_statements, "what is left to do by hand"
     assert "could not be re-pointed" in next(e.reason for e in finished.candidates if e.instance == key_of(r2))
-    assert key_of(r2) in node_state.consensus.downtimes
+    assert key_of(r2) in finished.lost_replicas
     assert await is_writable(r1)
 
 
@@ -229,7 +228,6 @@ async def candidate_dies_in_the_middle_of_its_promotion(node_state: LabWorld, fl
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), finished
     assert newest(finished, StepKind.PROMOTE, r1).state is StepState.UNKNOWN
     assert finished.passed_over == (key_of(r1),)
-    assert key_of(r1) not in node_state.consensus.downtimes, "it is to be fenced when it comes back"
     assert await is_writable(r2)
 
 

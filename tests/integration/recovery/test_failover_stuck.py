@@ -73,7 +73,6 @@ async def test_next_best_is_promoted_and_what_only_the_stuck_one_has_can_be_got_
             assert outcome == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), told(finished)
             assert await is_writable(r2)
             assert finished.lost_replicas == (key_of(r1),)
-            assert key_of(r1) in node_state.consensus.downtimes
             assert finished.loss is not None
             assert finished.loss.state is LossState.UNKNOWN, "replication was asynchronous"
             assert finished.loss.gtid_set == only_last_two(before, flavor)

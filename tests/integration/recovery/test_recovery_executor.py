@@ -143,7 +143,7 @@ async def test_without_gtid_whoever_received_most_is_drained_and_promoted_and_th
     assert await rows(r1) == [1, 2]
     told = next(each.reason for each in finished.candidates if each.instance == key_of(r2))
     assert "without GTID" in told
-    assert key_of(r2) in node_state.consensus.downtimes
+    assert key_of(r2) in finished.lost_replicas
 
 
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]

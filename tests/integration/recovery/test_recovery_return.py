@@ -12,7 +12,6 @@ import pytest
 
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.plan.returned_server import OWNER, REASON
 from services.shared.mysql.privileges import Task
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor, SemiSync
@@ -74,7 +73,6 @@ async def test_successor_waits_like_the_failed_primary_and_a_lost_replica_is_kep
             await insert(r1, 3)
             assert int(await r1.status("Rpl_semi_sync_source_yes_tx")) >= 1, "r2 acknowledged it"
             assert (await r3.query("SHOW REPLICA STATUS"))[0]["Replica_IO_Running"] == "No"
-            assert node_state.consensus.downtimes == {key_of(r3): (OWNER, REASON)}
             detach = finished.last_step(StepKind.DETACH)
             assert detach is not None
             assert detach.state is StepState.DONE

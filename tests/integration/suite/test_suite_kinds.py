@@ -189,7 +189,9 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
     await seen(suite, lambda known: known[x.endpoint].HasField("downtime"))
     p.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
-    await seen(suite, lambda known: not known[x.endpoint].HasField("downtime"))
+    assert (await suite.node(1).instances())[x.endpoint].HasField("downtime"), "only an operator ends it"
+    end = registry_pb2.EndDowntimeRequest(request_id=str(uuid.uuid4()), owner="me", reason="test", instance=instance)
+    await suite.node(1).registry.EndDowntime(end, timeout=5)
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
     assert recovery.successor == x.endpoint, MessageToJson(recovery)
     assert await writable([each for each in fleet if each is not p]) == [x]
@@ -282,7 +284,6 @@ async def replica_that_has_most_is_lost(suite: Suite, fleet: Fleet) -> LabInstan
     assert recovery.loss.gtid_set.startswith(p.server_uuid)
     assert (await r3.query("SHOW REPLICA STATUS"))[0]["Replica_IO_Running"] == "No", "its relay log is kept"
     assert await writable((r1, r2, r3)) == [each for each in (r1, r2) if each.endpoint == recovery.successor]
-    await seen(suite, lambda known: known[r3.endpoint].downtime.reason == "lost-in-recovery")
     return r1 if recovery.successor == r1.endpoint else r2
 
 

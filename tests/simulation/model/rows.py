@@ -213,6 +213,11 @@ def _semi_sync_variables(server: Server, variables: Variables) -> dict[str, obje
     return {f"rpl_semi_sync_{name}": value for name, value in values.items()}
 
 
+def _process(server: Server) -> Rows:
+    # Unlike mysqld, the model can start twice within a second.
+    return [{"process": int(server.start_s) + server.process_id}]
+
+
 def _status(server: Server) -> Rows:
     return _named(
         {
@@ -256,6 +261,7 @@ def _named(values: Mapping[str, object]) -> Rows:
 _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "dynamic": _dynamic,
     "static": _static,
+    "process": _process,
     "replication": _replication,
     "heartbeats": _heartbeats,
     "connections": _connections,

@@ -29,7 +29,6 @@ from services.recovery.ports import (
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import RecordChanged, StaleFencingToken
-from services.shared.topology.key import InstanceKey
 from tests.support.recovery import cluster_records
 from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 
@@ -200,28 +199,6 @@ class FakeJournal:
             raise JournalUnavailable("no answer in time")
 
 
-class FakeDowntimes:
-    """Downtimes in memory: by instance, owner and reason."""
-
-    def __init__(self) -> None:
-        self.downtimes: dict[InstanceKey, tuple[str, str]] = {}
-        self._taken: set[str] = set()
-
-    async def begin_downtime(
-        self, request_id: str, instance: InstanceKey, owner: str, reason: str, length: timedelta
-    ) -> None:
-        """Begin one, once per request id."""
-        assert length > timedelta()
-        if request_id not in self._taken:
-            self._taken.add(request_id)
-            self.downtimes[instance] = (owner, reason)
-
-    async def end_downtime(self, request_id: str, instance: InstanceKey, owner: str, reason: str) -> None:
-        """End one."""
-        del request_id, owner, reason
-        self.downtimes.pop(instance, None)
-
-
 class FakeDirectory:
     """The directory in memory."""
 
@@ -277,13 +254,12 @@ class FakeConsent:
         return 1
 
 
-class FakeConsensus(FakeJournal, FakeDirectory, FakeDowntimes, FakeConsent):
+class FakeConsensus(FakeJournal, FakeDirectory, FakeConsent):
     """All that a group keeps, in memory."""
 
     def __init__(self) -> None:
         FakeJournal.__init__(self)
         FakeDirectory.__init__(self)
-        FakeDowntimes.__init__(self)
         FakeConsent.__init__(self)
 
 

@@ -35,7 +35,6 @@ class FakeFleet:
         hangs: Replicas that answer no more once they were told to apply what they received.
         refuse_repoint: Replicas that cannot be pointed anywhere, or sources that nobody can be pointed at.
         gone: Dead ones of which it is known that their process has ended.
-        downtimed: Servers that were put in downtime, in order.
         wrote: Servers whose process has written to its binary log by itself.
         outpaced: Primaries whose successors fall behind right before writes are blocked.
         secret: Servers whose replication account is not known.
@@ -52,7 +51,6 @@ class FakeFleet:
         self.refuse_repoint: set[InstanceKey] = set()
         self.refuse_semi_sync: set[InstanceKey] = set()
         self.wrote: set[InstanceKey] = set()
-        self.downtimed: list[str] = []
         self.refuse_promotion: set[InstanceKey] = set()
         self.refuse_block: set[InstanceKey] = set()
         self.outpaced: set[InstanceKey] = set()
@@ -81,9 +79,6 @@ class FakeFleet:
         if isinstance(command, VerifyCommand):
             return self._verify(command)
         assert key is not None
-        if kind in (StepKind.DOWNTIME, StepKind.END_DOWNTIME):
-            (self.downtimed.append if kind is StepKind.DOWNTIME else self.downtimed.remove)(key.host)
-            return StepResult(number, StepState.DONE)
         if key in self.dead:
             return StepResult(number, StepState.FAILED, error="connection refused", dead=True, gone=key in self.gone)
         self.statements.append((key.host, kind))

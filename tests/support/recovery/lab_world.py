@@ -14,7 +14,6 @@ import pytest
 
 from services.discovery.core.observe import server_settings
 from services.discovery.core.statements import SELECT_IDLE_EVENTS
-from services.recovery.clients.downtimes import LostDowntimes
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.controller.state import NodeState
@@ -38,7 +37,6 @@ from tests.support.eventually import eventually
 from tests.support.lab import Fleet, LabInstance
 from tests.support.lab.replication import is_replicating, replicate
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
-from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 from tests.support.recovery.topologies import CLUSTER
 
 RECOVERY_ID = "0b8e4d3a-0000-4000-8000-00000000000a"
@@ -199,20 +197,14 @@ class LabWorld:
 
     def run(self, machine: RecoveryMachine, lease: FakeLease) -> RecoveryRunner:
         """Return a run of a machine under a lease."""
-        by_kind = dict.fromkeys((StepKind.DOWNTIME, StepKind.END_DOWNTIME), self._lost.execute)
         node = recovery_node(
             NodeState(),
             lease,
             self.consensus,
             Meddler(self.executor, self.before, self.after),
             audit=self.stops.append,
-            side_effects=replace(NO_SIDE_EFFECT_HANDLERS, by_kind=by_kind),
         )
         return RecoveryRunner(replace(node, policies=_AllAllowed(self)), machine, lease.guard())
-
-    @property
-    def _lost(self) -> LostDowntimes:
-        return LostDowntimes(self.consensus, NodeState(), lambda _: timedelta(days=1), lambda: True)
 
     async def recover(self, token: int = 7, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY) -> Recovery:
         """Carry out the recovery of the primary, which does not respond any more."""

@@ -12,7 +12,6 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import NO_HOOKS, Hook, HookCall, HookOutcome, HookPoint, Hooks, OnFailure, RunProgram
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.ports import SideEffectHandlers
-from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 
 
@@ -73,11 +72,7 @@ async def _call_no_hook(call: HookCall) -> HookOutcome:
     return HookOutcome(False, f"this node cannot call {call.hook.subject}")
 
 
-async def _end_no_downtime(instance: InstanceKey) -> None:
-    pass
-
-
-NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(NO_HOOKS, (), {}, _call_no_hook, _end_no_downtime)
+NO_SIDE_EFFECT_HANDLERS: Final = SideEffectHandlers(NO_HOOKS, (), {}, _call_no_hook)
 
 
 def hook(

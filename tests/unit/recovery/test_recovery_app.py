@@ -21,7 +21,6 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, P
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.plan.returned_server import OWNER, REASON
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
@@ -32,9 +31,8 @@ from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
-from tests.support.recovery.side_effect_handlers import NO_SIDE_EFFECT_HANDLERS
 from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, replica
-from tests.support.registry_items import downtime_item, maintenance_item, written
+from tests.support.registry_items import maintenance_item, written
 
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
 
@@ -221,29 +219,6 @@ async def test_second_former_primary_is_fenced_while_the_recovery_of_the_first_s
         await eventually(lambda: recorded() == {P, q.key}, within=5)
         await quiet(node)
         assert len(node.consensus.records) == 2, "what each has alone is recorded once"
-
-
-async def test_downtime_of_a_lost_replica_does_not_protect_a_former_primary_that_takes_writes() -> None:
-    fleet = FakeFleet(primary(reading=READ), replica("a", read_only=False, channels=()))
-    ended: list[InstanceKey] = []
-
-    async def end(instance: InstanceKey) -> None:
-        ended.append(instance)
-
-    async with running(Node(fleet, side_effect_handlers=replace(NO_SIDE_EFFECT_HANDLERS, end_downtime=end))) as node:
-        a = fleet.servers[key("a")]
-        now, scope = utc_now(), Scope(instance=P)
-        begin, end_time = now - timedelta(hours=1), now + timedelta(hours=1)
-        node.apply_registry(downtime_item(scope, begin, end_time, written("ada", "disk", 1)))
-        entry = PublishedPrimary(
-            CLUSTER, "shop", key("a"), a.server_uuid, 2, (ReplacedPrimary(P, primary().server_uuid, 1),)
-        )
-        node.node_state.change_primaries([entry], first=True)
-        await quiet(node)
-        assert fleet.writable() == ["a", "p"], "a person wants it left alone"
-        node.apply_registry(downtime_item(scope, begin, end_time, written(OWNER, REASON, 2)))
-        await node.closed()
-        assert (fleet.writable(), ended) == (["a"], [P])
 
 
 async def test_primary_of_a_healthy_cluster_is_published_as_found() -> None:

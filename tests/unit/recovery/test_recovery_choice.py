@@ -181,7 +181,7 @@ def test_replica_that_can_follow_the_successor_only_is_kept() -> None:
 def test_what_becomes_of_lost_replicas_is_planned() -> None:
     servers = (primary(), replica("a"), replica("b", 90, binlog_format="MIXED"), replica("c", reading=UNREADABLE))
     made = planned(*servers)
-    assert (hosts(made, StepKind.DOWNTIME), hosts(made, StepKind.DETACH)) == (["b", "c"], ["b"])
+    assert (made.lost_replicas, hosts(made, StepKind.DETACH)) == ((key("b"), key("c")), ["b"])
     detach = next(step for step in made.steps if step.kind is StepKind.DETACH)
     assert "SOURCE_HOST = '//p'" in detach.statements[1]
     assert hosts(planned(*servers, policy=PlanningPolicy(detach_lost_replicas=False)), StepKind.DETACH) == []

@@ -8,17 +8,13 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import RecoveryMachine
-from services.recovery.core.model.recovery import Record, Recovery, SemiSyncSource
+from services.recovery.core.model.recovery import Recovery, SemiSyncSource
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.operations import SetSemiSync, dialect_of
-from services.recovery.core.plan.returned_server import OWNER, REASON, recovered_replicas
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule
-from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Downtime, Instance
+from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync
 from tests.support.recovery.driven import Crash, Journal, drive
 from tests.support.recovery.fleet import FakeFleet
@@ -26,13 +22,11 @@ from tests.support.recovery.topologies import (
     CLUSTER,
     NOW,
     SEMI_SYNC,
-    UNREADABLE,
     P,
     key,
     mariadb_replica,
     primary,
     replica,
-    snapshot,
 )
 
 ACKER = SemiSync(source_enabled=False, replica_enabled=True)
@@ -133,20 +127,9 @@ def test_lost_replicas_are_put_in_downtime_and_those_that_answer_are_detached() 
     over.dead.add(key("c"))
     finished = run(over)
     assert finished.lost_replicas == (key("b"), key("c"))
-    assert over.downtimed == ["b", "c"]
     detached = [step.instance for step in finished.steps if step.kind is StepKind.DETACH]
     assert detached == [key("b")], "the other one does not respond"
     assert over.servers[key("b")].sources == ()
-
-
-def test_downtime_of_the_successor_ends_with_its_promotion_and_the_plan_says_so() -> None:
-    over = fleet(replica("a", 110, downtime=Downtime(OWNER, REASON, NOW + timedelta(days=365))), replica("b"))
-    over.downtimed.append("a")
-    planned = plan(Situation(over.snapshot(), P, NOW))
-    assert StepKind.END_DOWNTIME in {step.kind for step in planned.steps}
-    finished = run(over)
-    assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key("a"))
-    assert over.downtimed == []
 
 
 def test_policy_leaves_lost_replicas_attached() -> None:
@@ -155,7 +138,6 @@ def test_policy_leaves_lost_replicas_attached() -> None:
     finished = run(over, PlanningPolicy(detach_lost_replicas=False))
     assert finished.last_step(StepKind.DETACH) is None
     assert over.servers[key("b")].sources == (P,)
-    assert over.downtimed == ["b"]
 
 
 @pytest.mark.parametrize("commands", range(6, 13))
@@ -170,39 +152,4 @@ def test_next_leader_settles_what_is_left(commands: int) -> None:
         drive(machine, machine.resume(over.snapshot(), NOW), journal, over)
     assert journal.recovery.state is RecoveryState.SUCCEEDED_WITH_LOSSES
     assert over.servers[key("a")].semi_sync.source_enabled
-    assert set(over.downtimed) == {"c"}
     assert over.servers[key("c")].sources == ()
-
-
-OURS = Downtime(OWNER, REASON, NOW + timedelta(days=1))
-
-
-def lost_record(closed_ago: timedelta) -> Record:
-    recovery = Recovery("r-1", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, lost_replicas=(key("b"),))
-    return Record(recovery, False, 7, 1, close_time=NOW - closed_ago)
-
-
-WELL = [
-    pytest.param({"downtime": OURS}, timedelta(minutes=2), ["b"], id="replicates again"),
-    pytest.param({"downtime": OURS}, timedelta(seconds=30), [], id="a moment ago"),
-    pytest.param({"downtime": OURS, "reading": UNREADABLE}, timedelta(minutes=2), [], id="does not respond"),
-    pytest.param({"downtime": OURS, "sql_state": ThreadState.OFF}, timedelta(minutes=2), [], id="does not apply"),
-    pytest.param({"downtime": replace(OURS, reason="disk")}, timedelta(minutes=2), [], id="another reason"),
-    pytest.param({"downtime": replace(OURS, owner="ada")}, timedelta(minutes=2), [], id="somebody else's"),
-    pytest.param({}, timedelta(minutes=2), [], id="in no downtime"),
-]
-
-
-@pytest.mark.parametrize(("facts", "closed_ago", "expected"), WELL)
-def test_downtime_of_a_lost_replica_ends_when_it_is_well(
-    facts: dict[str, Any], closed_ago: timedelta, expected: list[str]
-) -> None:
-    instances = snapshot(primary(), replica("b", io_state=ThreadState.ON, **facts))
-    assert [each.host for each in recovered_replicas(instances, [lost_record(closed_ago)], NOW)] == expected
-
-
-def test_a_lost_replica_that_follows_a_former_primary_is_not_well() -> None:
-    """Its threads run, and it receives nothing that the current primary commits."""
-    former = replace(replica("a"), channels=())
-    below = replica("b", io_state=ThreadState.ON, source=former.key, downtime=OURS)
-    assert recovered_replicas(snapshot(primary(), former, below), [lost_record(timedelta(minutes=2))], NOW) == []

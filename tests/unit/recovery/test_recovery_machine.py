@@ -374,7 +374,6 @@ def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availabil
     assert finished.loss is not None
     assert finished.loss.state is LossState.UNKNOWN
     assert finished.waivers[0].startswith("a:3306 does not respond, and may have been promoted")
-    assert "a" not in fleet.downtimed, "a downtime would keep its fence away"
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ SERVERS: Final = 3_000
 LONGEST_S: Final = 0.06
 """A fifth of the time for which the lease is known to be valid, as CPU time.
 
-On a busy machine it takes up to 0.03 s. With all recoveries at once it was 0.16 s; when each downtime of a lost replica
+On a busy machine it takes up to 0.03 s. With all recoveries at once it was 0.16 s; when each new downtime
 discarded the plans of all findings, 0.14 s.
 """
 
@@ -50,12 +50,12 @@ async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
     node.node_state.replace_topology(lost.snapshot)
     node.node_state.change_primaries(healthy.published(), first=True)
 
-    def put_lost_in_downtime(record: Record) -> None:
+    def put_dead_in_downtime(record: Record) -> None:
         members = node.node_state.snapshot.members(record.recovery.cluster_id)
         gone = [each.key for each in members if each.channels and not each.reading.last_check_valid]
         node.apply_registry(*(downtime_item(Scope(instance=each), NOW, NOW + timedelta(days=36500)) for each in gone))
 
-    node.node_state.on_end = put_lost_in_downtime
+    node.node_state.on_end = put_dead_in_downtime
 
     def recovered() -> bool:
         return sum(not each.open for each in node.consensus.records.values()) == len(findings)

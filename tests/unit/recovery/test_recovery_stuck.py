@@ -77,7 +77,6 @@ def test_next_best_replica_is_promoted_and_the_loss_is_stated(commands: int) -> 
 def test_relay_log_of_the_stuck_one_is_kept_and_the_record_names_how_to_get_out_what_it_has() -> None:
     fleet = fleet_of_three()
     finished = run(fleet)
-    assert fleet.downtimed == ["a"]
     assert fleet.servers[key("a")].sources == (P,), "a new source would delete its relay log"
     detach = finished.last_step(StepKind.DETACH, key("a"))
     assert detach is not None

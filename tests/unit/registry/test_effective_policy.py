@@ -115,7 +115,6 @@ def test_mode_of_a_later_version_is_inherited() -> None:
         ("failure_timeout", timedelta(seconds=1)),
         ("stall_timeout", timedelta(seconds=1)),
         ("replica_wait", timedelta(seconds=-1)),
-        ("lost_downtime", timedelta(days=367)),
         ("min_observers", 0),
     ],
 )

@@ -126,7 +126,7 @@ class _Model:
 
     def execute(self, command: Command) -> StepResult:
         step, number, done = command.step, command.step.number, StepState.DONE
-        if step.instance is None or step.kind in (StepKind.PUBLISH, StepKind.DOWNTIME, StepKind.END_DOWNTIME):
+        if step.instance is None or step.kind is StepKind.PUBLISH:
             return StepResult(number, done)
         server = self.server(step.instance)
         is_down = server.stalled or not server.reading.last_check_valid

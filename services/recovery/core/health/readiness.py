@@ -161,7 +161,7 @@ def _acceptance(primary: Instance | None, policy: Policy) -> str:
         return f"the mode is {policy.mode.value}"
     if primary is not None and primary.maintenance is not None:
         return f"maintenance by {primary.maintenance.owner}"
-    if primary is not None and primary.downtime is not None and primary.downtime.by_operator:
+    if primary is not None and primary.downtime is not None:
         return f"downtime by {primary.downtime.owner}"
     return ""
 

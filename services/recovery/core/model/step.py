@@ -51,8 +51,6 @@ class StepKind(enum.Enum):
     COPY = "copy"
     RESTORE = "restore"
     DETACH = "detach"
-    DOWNTIME = "downtime"
-    END_DOWNTIME = "end_downtime"
     VERIFY = "verify"
     HOOK = "hook"
     STORE = "store"

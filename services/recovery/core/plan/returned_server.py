@@ -10,10 +10,6 @@ other servers of the cluster is consistent with that.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from datetime import datetime, timedelta
-from typing import Final
-
 from services.recovery.core import sequences
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.plan import (
@@ -24,7 +20,6 @@ from services.recovery.core.model.plan import (
     Plan,
     PlanRefusal,
 )
-from services.recovery.core.model.recovery import Record
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.plan.failover import refused
@@ -33,10 +28,9 @@ from services.recovery.core.safety.loss import flushes_each_commit, is_same_clas
 from services.recovery.core.safety.no_avoidable_loss import is_outdated, why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
-from services.shared.topology.instance import LOST_IN_RECOVERY, Instance
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.sources import upstream_of
 
 Obstacle = tuple[PlanRefusal, str]
 
@@ -159,43 +153,3 @@ def _loss(primary: Instance) -> Loss:
             LossState.PROVEN_NONE, "", "it flushes each commit, and no other server has transactions that it lacks"
         )
     return Loss(LossState.UNKNOWN, "", "it is not known to flush each commit: it may have lost the last ones")
-
-
-OWNER: Final = "primacy"
-"""Owner of these downtimes."""
-REASON: Final = LOST_IN_RECOVERY
-"""Reason of these downtimes; only downtimes with this reason are ended automatically."""
-SETTLED: Final = timedelta(minutes=1)
-"""A lost replica that replicates this long after its recovery is considered healthy."""
-
-
-def recovered_replicas(snapshot: TopologySnapshot, records: Iterable[Record], now: datetime) -> list[InstanceKey]:
-    """Return the lost replicas whose downtime can end, by endpoint: they replicate again, or are the primary now."""
-    settled: dict[InstanceKey, datetime] = {}
-    for record in records:
-        for key in record.recovery.lost_replicas:
-            until = (record.close_time or now) + SETTLED
-            settled[key] = max(until, settled.get(key, until))
-    well = (
-        instance.key
-        for instance in snapshot.instances.values()
-        if in_our_downtime(instance) and _is_well(instance, snapshot)
-    )
-    return sorted(key for key in well if now >= settled.get(key, now))
-
-
-def in_our_downtime(instance: Instance) -> bool:
-    """Return whether an instance is in downtime because a recovery lost it, not by request."""
-    downtime = instance.downtime
-    return downtime is not None and (downtime.owner, downtime.reason) == (OWNER, REASON)
-
-
-def _is_well(instance: Instance, snapshot: TopologySnapshot) -> bool:
-    """Return whether a replica receives from the primary: its threads may also run with a former primary as source."""
-    if instance.leads:
-        return True
-    cluster = snapshot.clusters.get(instance.cluster_id)
-    primary = snapshot.at(cluster.primary) if cluster is not None and cluster.primary is not None else None
-    if primary is None or not instance.reading.last_check_valid or not instance.replicating:
-        return False
-    return upstream_of(instance, snapshot.at).includes(primary)

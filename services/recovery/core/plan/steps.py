@@ -221,17 +221,12 @@ def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, su
     return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 
-def end_downtime_steps(successor: Instance) -> tuple[Step, ...]:
-    return () if successor.downtime is None else (Step(0, StepKind.END_DOWNTIME, successor.key),)
-
-
 def lost_steps(lost: Iterable[Instance], failed: InstanceKey, policy: PlanningPolicy) -> Iterator[Step]:
-    """Yield the steps for lost replicas: downtime, and a detachment that keeps them from a returning former primary.
+    """Yield the detachments that keep lost replicas from a returning former primary.
 
     A replica that has not applied its relay log keeps it, and is not detached: see `salvage`.
     """
     for replica in sorted(lost, key=lambda replica: replica.key):
-        yield Step(0, StepKind.DOWNTIME, replica.key)
         if policy.detach_lost_replicas and replica.reading.last_check_valid and failed in replica.sources:
             outcome = kept(replica, failed)
             operations = sequences.stop_receiving(replica, failed) if outcome else sequences.detach(replica, failed)

@@ -21,7 +21,6 @@ from services.recovery.core.operations import (
     undo_of,
 )
 from services.recovery.core.plan.steps import (
-    end_downtime_steps,
     follow_step,
     how_to_protect,
     lost_steps,
@@ -289,9 +288,6 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
     """Yield the steps that no application waits for; they run in parallel."""
     recovery, successor, old_primary = run.recovery, run.successor, run.old_primary
 
-    # Otherwise the failure of the new primary would not be recovered, for up to a year.
-    yield from end_downtime_steps(successor)
-
     # The promotion leaves out what would take long.
     promote = recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
@@ -324,10 +320,8 @@ def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]
             Step(0, StepKind.SEMI_SYNC, successor.key, state=StepState.SKIPPED, start_time=run.now, outcome=outcome)
         )
 
-    # A candidate that was passed over is left to the fence of former primaries, which a downtime would prevent.
     for key in recovery.lost_replicas:
-        if key not in recovery.passed_over or run.server(key).reading.last_check_valid:
-            yield from lost_steps([run.server(key)], recovery.source_before(key), run.policy)
+        yield from lost_steps([run.server(key)], recovery.source_before(key), run.policy)
 
 
 def _acknowledging_count(run: Run) -> int:
