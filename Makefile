@@ -161,8 +161,8 @@ bench: setup default-lab ## Measure: make bench NAME=failover|idle|consensus|ana
 	@test -n "$(NAME)" || { echo "NAME=failover, idle, consensus, analysis, probe, gtid, fleet, routing, console, alarms or sites" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m benchmarks.$(NAME)
 
-simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [JOBS=2], or REPLAY=seed [VERBOSE=1]
-	@$(PYTHON) -m tests.simulation $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS))
+simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1]
+	@$(PYTHON) -m tests.simulation $(if $(REPLAY),--replay $(REPLAY) $(if $(VERBOSE),--verbose),--seeds $(SEEDS) --from $(FROM) --jobs $(JOBS) $(if $(REPORTS),--reports $(REPORTS)))
 
 simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]

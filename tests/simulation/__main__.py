@@ -8,6 +8,7 @@ import multiprocessing
 import sys
 import time
 from collections import defaultdict
+from pathlib import Path
 
 from tests.faults.claims import Violation
 from tests.simulation.coverage import Coverage
@@ -27,7 +28,7 @@ def _shortest_report(outcome: Outcome, violation: Violation) -> str:
     return f"{shrink(outcome, violation).report(up_to=violation)}\n{replay}\n"
 
 
-def campaign(seeds: range, jobs: int, *, shrinks: bool) -> int:
+def campaign(seeds: range, jobs: int, *, shrinks: bool, reports: Path | None) -> int:
     """Play seeds, and show the first round with each kind of violation; return the exit code."""
     failed: defaultdict[Violation, list[int]] = defaultdict(list)
     coverage, cpu_s = Coverage(), 0.0
@@ -36,6 +37,9 @@ def campaign(seeds: range, jobs: int, *, shrinks: bool) -> int:
         for count, (outcome, round_s) in enumerate(pool.imap(_play_seed, seeds), start=1):
             coverage.counts += outcome.coverage.counts
             cpu_s += round_s
+            if reports is not None and outcome.violations:
+                reports.mkdir(parents=True, exist_ok=True)
+                (reports / f"{outcome.scenario.seed}.txt").write_text(f"{outcome.report()}\n")
             for violation, evidence in outcome.violations.items():
                 is_shown = shrinks and violation not in failed
                 line = f"seed {outcome.scenario.seed} {violation}: {evidence}"
@@ -57,11 +61,13 @@ def main() -> int:
     parser.add_argument("--from", type=int, default=0, dest="first", help="first seed")
     parser.add_argument("--jobs", type=int, default=2, help="number of processes")
     parser.add_argument("--no-shrink", action="store_false", dest="shrinks", help="print one line per violation")
+    parser.add_argument("--reports", type=Path, metavar="DIR", help="write the timeline of each failed round there")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print the whole timeline of one seed")
     parser.add_argument("--verbose", action="store_true", help="with --replay: add the logs of the services")
     options = parser.parse_args()
     if options.replay is None:
-        return campaign(range(options.first, options.first + options.seeds), options.jobs, shrinks=options.shrinks)
+        seeds = range(options.first, options.first + options.seeds)
+        return campaign(seeds, options.jobs, shrinks=options.shrinks, reports=options.reports)
     outcome = play(draw(options.replay), verbose=options.verbose)
     print(outcome.report(), f"digest {outcome.digest}", sep="\n")
     return int(bool(outcome.violations))

@@ -44,6 +44,7 @@ class Process:
         self.calls: dict[_Call, None] = {}
         """Those that it makes or serves."""
         self._chance = random.Random(world.chance.getrandbits(64))
+        self._loop = world.loop
         self._cpu_s = 0.0
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._context = contextvars.Context()
@@ -63,7 +64,7 @@ class Process:
     def kill(self) -> None:
         """End it as SIGKILL does: whatever its tasks do while they are cancelled reaches no other process."""
         self.is_alive = False
-        self.world.loop.ended.add(self)
+        self._loop.ended.add(self)
         for call in list(self.calls):
             call.break_at(self)
         for task in self._tasks:
@@ -72,7 +73,7 @@ class Process:
     @contextmanager
     def stopped(self) -> Iterator[None]:
         """Keep all its tasks from running, as SIGSTOP does."""
-        with self.world.loop.paused(self):
+        with self._loop.paused(self):
             yield
 
     def serve(self, endpoint: str, api: Api) -> None:
@@ -100,16 +101,16 @@ class Process:
     # `System`.
 
     def monotonic_s(self) -> float:
-        return self.world.now_s
+        return self._loop.now_s
 
     def boottime_ns(self) -> int:
-        return int(self.world.now_s * 1e9)
+        return int(self._loop.now_s * 1e9)
 
     def boot_id(self) -> str:
         return self.host
 
     def utc_now(self) -> datetime:
-        return self.world.time_of(self.world.now_s)
+        return self.world.time_of(self._loop.now_s)
 
     def thread_cpu_s(self) -> float:
         """Return a time that makes work expensive, so that budgets allow little of it and rounds stay short."""

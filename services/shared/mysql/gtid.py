@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import wraps
+from functools import lru_cache, reduce, wraps
 from typing import Any, Final, Generic, Self, TypeVar
 
 from services.shared.mysql.gtid_intervals import GtidFormatError as GtidFormatError
@@ -313,13 +313,11 @@ class MariadbGtidSet(_GtidMap[int]):
         """
         if text.count(",") >= _MOST_POSITIONS:  # Each is united with all before it.
             raise GtidFormatError(f"more than {_MOST_POSITIONS} positions")
-        result = cls({}, {})
-        for part in "".join(text.split()).split(","):
-            if part:
-                result = result.union(cls._position(part))
-        return result
+        positions = [cls._position(part) for part in "".join(text.split()).split(",") if part]
+        return reduce(cls.union, positions) if positions else cls({}, {})
 
     @classmethod
+    @lru_cache(maxsize=1024)
     def _position(cls, part: str) -> Self:
         match = _POSITION.fullmatch(part)
         if match is None:

@@ -14,7 +14,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+import msgspec
 
 T = TypeVar("T")
 
@@ -26,18 +29,13 @@ _MOST_CALLBACKS: Final = 200_000
 """Within one instant; more are a loop that never waits."""
 
 
-class Handle:
-    """A scheduled callback."""
+class Handle(msgspec.Struct, eq=False):
+    """A scheduled callback. There is one for each step of a task, so the constructor is not written in Python."""
 
-    __slots__ = ("arguments", "callback", "context", "time_s")
-
-    def __init__(
-        self, time_s: float, callback: Callable[..., object], arguments: tuple[Any, ...], context: Context | None
-    ) -> None:
-        self.time_s = time_s
-        self.callback: Callable[..., object] | None = callback
-        self.arguments = arguments
-        self.context = copy_context() if context is None else context
+    time_s: float
+    callback: Callable[..., object] | None
+    arguments: tuple[Any, ...]
+    context: Context
 
     def when(self) -> float:
         return self.time_s
@@ -58,33 +56,34 @@ class VirtualLoop:
         self._numbers = itertools.count()
         self._held: dict[object, list[Handle]] = {}
         self._as_loop: Any = self
+        # Each future calls these two, so they are not written in Python either.
+        self.create_future: Callable[[], asyncio.Future[Any]] = partial(asyncio.Future, loop=cast(Any, self))
+        self.get_debug: Callable[[], bool] = bool
 
     def time(self) -> float:
         return self.now_s
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any, context: Context | None = None) -> Handle:
-        self._ready.append(handle := Handle(self.now_s, callback, arguments, context))
+        handle = Handle(self.now_s, callback, arguments, copy_context() if context is None else context)
+        self._ready.append(handle)
         return handle
 
     def call_at(
         self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None
     ) -> Handle:
-        heapq.heappush(self._timers, (when, next(self._numbers), handle := Handle(when, callback, arguments, context)))
+        handle = Handle(when, callback, arguments, copy_context() if context is None else context)
+        heapq.heappush(self._timers, (when, next(self._numbers), handle))
         return handle
 
     def call_later(
         self, delay: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None
     ) -> Handle:
-        return self.call_at(self.now_s + delay, callback, *arguments, context=context)
-
-    def create_future(self) -> asyncio.Future[Any]:
-        return asyncio.Future(loop=self._as_loop)
+        handle = Handle(self.now_s + delay, callback, arguments, copy_context() if context is None else context)
+        heapq.heappush(self._timers, (handle.time_s, next(self._numbers), handle))
+        return handle
 
     def create_task(self, work: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         return asyncio.Task(work, loop=self._as_loop, **options)
-
-    def get_debug(self) -> bool:
-        return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Ignore what is reported when a future is collected; that may be after the round."""

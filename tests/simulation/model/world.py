@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from tests.simulation.model.loop import START_S, VirtualLoop
@@ -49,7 +50,9 @@ class World:
     def now_s(self) -> float:
         return self.loop.now_s
 
-    def time_of(self, moment_s: float) -> datetime:
+    @staticmethod
+    @lru_cache(maxsize=64)
+    def time_of(moment_s: float) -> datetime:
         """Return the wall time of a moment."""
         return _EPOCH + timedelta(seconds=moment_s)
 

@@ -107,9 +107,12 @@ def dated(
     if before is None or (verdict_of(before) == pb.VERDICT_HEALTHY) is not is_healthy:
         result.transition_time.FromDatetime(now)
         result.pending = not is_healthy
+    elif not before.pending and before.status == condition.status:
+        result.transition_time.CopyFrom(before.transition_time)
+        result.pending = False
     else:
         since = before.transition_time.ToDatetime(UTC)
-        result.transition_time.FromDatetime(since if before.pending or before.status == condition.status else now)
+        result.transition_time.FromDatetime(since if before.pending else now)
         period = _CONSEQUENCE_PENDING_FOR if any(cause.pending for cause in causes) else PENDING_FOR
         result.pending = before.pending and timedelta() <= now - since < period
     known_causes = (*before.further_causes, before) if before else ()
