@@ -33,8 +33,7 @@ class AnalysisSettings(ServiceSettings):
     discovery_endpoint: Internal[HostPort] = local_endpoint(Service.DISCOVERY)
     """Address of the discovery service of this node."""
     consensus_endpoint: Internal[HostPort] = local_endpoint(Service.CONSENSUS)
-    """Address of the consensus service of this node, which stores downtimes, maintenances, rules, policies and
-    settings."""
+    """Address of the consensus service of this node, which stores downtimes, rules, policies and settings."""
     peers: Internal[tuple[HostPort, ...] | None] = None
     """The analysis services of the other nodes; None = according to the membership of the group."""
     discovery_silence: Internal[Duration] = parse_duration("3s")

@@ -71,7 +71,6 @@ ERRORS: Final[ErrorTable] = {
     errors.MembersChanged: ErrorRule(grpc.StatusCode.ABORTED, "MEMBERS_CHANGED"),
     errors.KeyRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "KEY_REFUSED"),
     errors.RegistryFull: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "REGISTRY_FULL"),
-    errors.MaintenanceHeld: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "MAINTENANCE_HELD"),
     errors.AliasTaken: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ALIAS_TAKEN"),
     errors.RequestIdReused: ErrorRule(grpc.StatusCode.ALREADY_EXISTS, "REQUEST_ID_REUSED"),
     errors.Overloaded: ErrorRule(grpc.StatusCode.UNAVAILABLE, "OVERLOADED", _RETRY),

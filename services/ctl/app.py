@@ -51,7 +51,6 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "Control automatic recovery": {
         "downtime": "registry.items:downtime",
-        "maintenance": "registry.items:maintenance",
         "policy": "registry.policy:app",
         "rule": "registry.items:rule",
         "setting": "registry.items:setting",

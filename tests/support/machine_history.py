@@ -33,7 +33,6 @@ def origin(number: int) -> Origin:
 
 HISTORY: Final[tuple[Command, ...]] = (
     registry.begin_downtime(origin(1), f"instance:{LONG}:3306", None, None, 500),
-    registry.begin_maintenance(origin(2), "cluster:c1", 500, 0),
     registry.set_promotion_rule(origin(3), DB1, "must_not", None),
     registry.set_tag(origin(4), DB1, "rack", LONG),
     registry.set_pool(origin(5), "readers", tuple(f"{LONG}:{port}" for port in range(1, 1_001)), 500),

@@ -31,17 +31,6 @@ def end_downtime(origin: Origin, scope: str) -> RemoveItem:
     return RemoveItem(origin, "downtime", scope)
 
 
-def begin_maintenance(origin: Origin, scope: str, duration_ms: int, maintenance_id: int = 0) -> PutItem:
-    """Return the command for a maintenance, or to prolong one."""
-    item = pb.Maintenance(**_subject(scope))
-    return put(origin, "maintenance", scope, item, duration_ms=duration_ms, create_index=maintenance_id)
-
-
-def end_maintenance(origin: Origin, scope: str, maintenance_id: int = 0) -> RemoveItem:
-    """Return the command that ends a maintenance."""
-    return RemoveItem(origin, "maintenance", scope, maintenance_id)
-
-
 def set_promotion_rule(origin: Origin, instance: str, rule: str, duration_ms: int | None = None) -> PutItem:
     """Return the command for the promotion rule of an instance."""
     number = topology_pb2.PromotionRule.Value(f"PROMOTION_RULE_{rule.upper()}")

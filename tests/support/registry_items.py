@@ -45,11 +45,6 @@ def downtime_item(scope: Scope, begin: datetime, end: datetime, by: pb.Written =
     return pb.Downtime(**_subject(scope), begin_time=time_to_proto(begin), end_time=time_to_proto(end), written=by)
 
 
-def maintenance_item(scope: Scope, begin: datetime, end: datetime, by: pb.Written = _NOBODY) -> pb.Maintenance:
-    """Return a maintenance."""
-    return pb.Maintenance(**_subject(scope), begin_time=time_to_proto(begin), end_time=time_to_proto(end), written=by)
-
-
 def rule_item(instance: InstanceKey, rule: PromotionRule, by: pb.Written = _NOBODY) -> pb.InstancePromotionRule:
     """Return a promotion rule."""
     return pb.InstancePromotionRule(instance=key_to_proto(instance), rule=rule_to_proto(rule), written=by)

@@ -1,8 +1,7 @@
 """The history of findings: one row for each change of the finding of an instance.
 
-Only instances with replicas have rows, including changes that are not reported; instances in maintenance have none. The
-first finding of an instance adds no row, and structure warnings are not recorded. A notice that was an alarm adds one
-row when it ends.
+Only instances with replicas have rows, including changes that are not reported. The first finding of an instance adds
+no row, and structure warnings are not recorded. A notice that was an alarm adds one row when it ends.
 """
 
 from __future__ import annotations
@@ -87,7 +86,7 @@ class Changelog:
 
     def note(self, verdict: Verdict, cluster_id: str, now: datetime) -> None:
         seen = verdict.instance_facts
-        if seen.counts.replicas == 0 or seen.in_maintenance:
+        if seen.counts.replicas == 0:
             return
         before = self._last.get(seen.instance)
         if before is not None and before.kind is verdict.kind:

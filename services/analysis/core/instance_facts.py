@@ -116,7 +116,6 @@ class InstanceFacts:
     wait_cause: WaitCause | None = None
     stalled_for: timedelta | None = None
     downtimed: bool = False
-    in_maintenance: bool = False
     timeout: FailureTimeout = NOT_WAITING
     replaced: bool = False
     limits: AnalysisLimits = field(default_factory=AnalysisLimits)
@@ -206,7 +205,6 @@ def circumstances_of(
         wait_cause=wait.cause if wait else None,
         stalled_for=seen_time - wait.begin_time if wait and seen_time and subject.stalled else None,
         downtimed=in_downtime(subject, now),
-        in_maintenance=subject.maintenance is not None,
         timeout=NOT_WAITING if answers else failure_timeout_of(subject, replicas, memory, limits, now),
         replaced=replaced and (is_primary(subject) or co_primary),  # A replica has another primary, but no successor.
         limits=limits,

@@ -54,8 +54,8 @@ def check_cluster(view: ClusterView) -> tuple[Notice, ...]:
 
 
 def reported_notices(view: ClusterView, limits: AnalysisLimits) -> list[Notice]:
-    """Return the notices of a cluster, except those about servers that are ignored or in maintenance."""
-    hidden = {server.key for server in view.in_order() if server.maintenance or limits.ignoring(server.key.host)}
+    """Return the notices of a cluster, except those about servers that are ignored."""
+    hidden = {server.key for server in view.in_order() if limits.ignoring(server.key.host)}
     return [notice for notice in check_cluster(view) if notice.instance not in hidden] if view.instances else []
 
 
@@ -65,8 +65,6 @@ def _is_in_downtime(instance: Instance | None, now: datetime) -> bool:
 
 def _acceptance(instance: Instance, limits: AnalysisLimits, now: datetime) -> str:
     """Return how an operator has accepted the problems of a server; empty = not at all."""
-    if instance.maintenance is not None:
-        return f"{instance.key} is in maintenance: {instance.maintenance.reason}"
     if instance.downtime is not None and _is_in_downtime(instance, now):
         return f"{instance.key} is in downtime: {instance.downtime.reason}"
     pattern = limits.ignoring(instance.key.host)

@@ -22,8 +22,6 @@ from services.shared.registry.settings import ANALYSIS, KNOWN
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-Spans = Mapping[Scope, pb.Downtime] | Mapping[Scope, pb.Maintenance]
-
 
 class RegistryView:
     """The newest registry entries, applied to the instances that discovery reports."""
@@ -33,14 +31,13 @@ class RegistryView:
         self._moments: list[tuple[datetime, Scope]] = []
 
     def take(self, registry: Registry, now: datetime) -> set[Scope]:
-        """Replace the registry entries; return the scopes whose downtimes or maintenances changed."""
+        """Replace the registry entries; return the scopes whose downtimes changed."""
         before, self.registry = self.registry, registry
-        spans: tuple[Spans, ...] = (registry.downtimes, registry.maintenances)
         self._moments = sorted(
-            ((moment, scope) for span in spans for scope, item in span.items() for moment in _ahead(item, now)),
+            ((moment, scope) for scope, item in registry.downtimes.items() for moment in _ahead(item, now)),
             key=lambda moment: moment[0],
         )
-        return _differing(before.downtimes, registry.downtimes) | _differing(before.maintenances, registry.maintenances)
+        return _differing(before.downtimes, registry.downtimes)
 
     def durability(self, cluster_id: str) -> Durability | None:
         """Return the durability that the policy sets for a cluster."""
@@ -48,28 +45,28 @@ class RegistryView:
         return next((values_of(policy).get("durability") for policy in policies if policy and policy.durability), None)
 
     def due(self, now: datetime) -> set[Scope]:
-        """Return the scopes in which a downtime or maintenance has begun or ended since the last call."""
+        """Return the scopes in which a downtime has begun or ended since the last call."""
         over = [scope for moment, scope in self._moments if moment <= now]
         del self._moments[: len(over)]
         return set(over)
 
     def next_moment(self) -> datetime | None:
-        """Return when the next downtime or maintenance begins or ends; None if there is none."""
+        """Return when the next downtime begins or ends; None if there is none."""
         return self._moments[0][0] if self._moments else None
 
     def on(self, instance: Instance, now: datetime) -> Instance:
-        """Return the instance with its downtime, maintenance and other registry entries filled in."""
+        """Return the instance with its downtime and other registry entries filled in."""
         registry = self.registry
-        if not (registry.downtimes or registry.maintenances or registry.rules):
+        if not (registry.downtimes or registry.rules):
             return instance
         return registry.on(instance, now)
 
 
-def _ahead(span: pb.Downtime | pb.Maintenance, now: datetime) -> list[datetime]:
+def _ahead(span: pb.Downtime, now: datetime) -> list[datetime]:
     return [moment for moment in (begin_of(span), end_of(span)) if moment > now]
 
 
-def _differing(before: Spans, after: Spans) -> set[Scope]:
+def _differing(before: Mapping[Scope, pb.Downtime], after: Mapping[Scope, pb.Downtime]) -> set[Scope]:
     return {scope for scope in before.keys() | after.keys() if before.get(scope) != after.get(scope)}
 
 

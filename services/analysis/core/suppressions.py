@@ -31,10 +31,6 @@ class Verdict:
 def why_omitted(verdict: Verdict) -> Iterator[Suppression]:
     """Yield the reasons for which there is no finding."""
     facts = verdict.instance_facts
-    if facts.in_maintenance:
-        yield Suppression(
-            name="maintenance", reason="it is in maintenance", remedy="wait until the maintenance ends, or end it"
-        )
     if (pattern := facts.limits.ignoring(facts.instance.host)) is not None:
         remedy = "remove the filter from the setting recovery_ignore_hostname_filters"
         yield Suppression(name="ignored_host", reason=f"the filter {pattern!r} matches its host name", remedy=remedy)

@@ -50,7 +50,7 @@ MAX_REASON: Final = 1_000
 DAY_MS: Final = 24 * 3_600 * 1_000
 MAX_EXPIRY_MS: Final = 10 * MAX_DOWNTIME_MS
 _SHORT_MS: Final = 10 * 60 * 1_000
-"""Default duration of downtimes and maintenances: forgotten ones end soon."""
+"""Default duration of downtimes: forgotten ones end soon."""
 
 
 def _accept(_: Any) -> None:
@@ -141,7 +141,6 @@ KINDS: Final[Mapping[str, Kind]] = {
     kind.name: kind
     for kind in (
         Kind("downtime", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=MAX_DOWNTIME_MS),
-        Kind("maintenance", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=30 * DAY_MS),
         Kind("promotion_rule", ("instance",), required=("rule",)),
         Kind("instance_site", ("instance",), required=("site",)),
         Kind("tag", ("instance", "name")),
@@ -203,7 +202,6 @@ def put_from_request(kind: Kind, request: Any) -> PutItem:
         parts["begin_ms"],
         parts["end_ms"],
         parts["duration_ms"],
-        getattr(request, "maintenance_id", 0),
         parts["mask"],
         parts["expected_index"],
     )
@@ -265,8 +263,7 @@ def remove_from_request(kind: Kind, request: Any) -> RemoveItem:
         item=lambda: item_from_request(kind, request, kind.key),
         expected_index=lambda: _expected_index(kind, request),
     )
-    maintenance_id = getattr(request, "maintenance_id", 0)
-    return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), maintenance_id, parts["expected_index"])
+    return RemoveItem(parts["origin"], kind.name, key_of(kind, parts["item"]), parts["expected_index"])
 
 
 def redeem_from_request(request: state_pb2.RedeemJoinTokenRequest, stored: Item) -> PutItem:

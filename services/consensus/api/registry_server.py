@@ -215,7 +215,7 @@ def replaced_item(app: ConsensusApp, method: str, request: Any) -> registry_pb2.
 
 
 class RegistryServicer(pb_grpc.RegistryServiceServicer):
-    """Downtimes, maintenances, promotion rules, tags, pools, names, policies and settings."""
+    """Downtimes, promotion rules, tags, pools, names, policies and settings."""
 
     def __init__(self, app: ConsensusApp, servers: KnownServers) -> None:
         self._app = app

@@ -404,20 +404,6 @@ class RegistryFull(DomainError):
 
 
 @dataclass
-class MaintenanceHeld(Temporary):
-    """The instance or cluster is reserved for exclusive work."""
-
-    scope: str
-    maintenance_id: int
-    owner: str
-    until_ms: int
-
-    def __str__(self) -> str:
-        scope = self.scope.removeprefix("instance:")
-        return f"{scope} is in maintenance {self.maintenance_id} of {self.owner} until {self.until}"
-
-
-@dataclass
 class AliasTaken(DomainError):
     """Another cluster has this alias."""
 

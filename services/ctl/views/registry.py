@@ -56,9 +56,6 @@ def _sentences(item: Any) -> tuple[str, str]:
         case registry_pb2.Downtime():
             subject = f"The downtime of {scope_text(item)}"
             return f"{subject} lasts until {time_text(item.end_time)}", f"{subject} has ended"
-        case registry_pb2.Maintenance():
-            subject = f"Maintenance {item.maintenance_id} of {scope_text(item)}"
-            return f"{subject} lasts until {time_text(item.end_time)}", f"{subject} has ended"
         case registry_pb2.InstancePromotionRule():
             subject = f"The promotion rule of {endpoint_text(item.instance)}"
             rule = enum_word(topology_pb2.PromotionRule, item.rule)
@@ -92,10 +89,6 @@ def _until(item: registry_pb2.InstancePromotionRule | registry_pb2.Pool | regist
 
 def _downtime(item: registry_pb2.Downtime) -> Cells:
     return strong(scope_text(item)), f"from {time_text(item.begin_time)}", f"until {time_text(item.end_time)}"
-
-
-def _maintenance(item: registry_pb2.Maintenance) -> Cells:
-    return strong(scope_text(item)), f"maintenance {item.maintenance_id}", f"until {time_text(item.end_time)}"
 
 
 def _rule(item: registry_pb2.InstancePromotionRule) -> Cells:
@@ -139,7 +132,6 @@ def _policy_fields(item: registry_pb2.Policy) -> str:
 
 _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
     "Downtime": (_downtime, "there are no downtimes"),
-    "Maintenance": (_maintenance, "nothing is in maintenance"),
     "InstancePromotionRule": (_rule, "there are no promotion rules: all instances are neutral"),
     "InstanceSite": (_site, "no sites are set"),
     "Tag": (_tag, "there are no tags"),
@@ -153,7 +145,7 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
 
 
 def scope_text(
-    item: registry_pb2.Policy | registry_pb2.Downtime | registry_pb2.Maintenance | policy_pb2.PolicySource,
+    item: registry_pb2.Policy | registry_pb2.Downtime | policy_pb2.PolicySource,
 ) -> str:
     """Return the server or cluster that an item is about, else `fleet`."""
     if item.instance:

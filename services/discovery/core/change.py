@@ -62,7 +62,6 @@ _OWN_DERIVED: Final = (
     "moved",
     "resolves_elsewhere",
     "downtime",
-    "maintenance",
     "other_cluster_ids",
     "other_endpoints",
     "addresses",

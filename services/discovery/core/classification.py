@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.shared.mysql.replication_status import reported_span
-from services.shared.registry.items import Registry, as_downtime, as_maintenance
+from services.shared.registry.items import Registry, as_downtime
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap
@@ -177,7 +177,6 @@ class Annotations:
         """Return the fields of an instance that come from here, by name."""
         known, registry = self.classification(instance.key), self.registry
         downtime = registry.downtime_of(cluster_id, instance.key, now)
-        maintenance = registry.maintenance_of(cluster_id, instance.key, now)
         rule = registry.rule_of(instance.key)
         facts: dict[str, Any] = {
             "data_center": registry.site_of((instance.key, *other_endpoints)) or known.data_center or "",
@@ -186,7 +185,6 @@ class Annotations:
             "alias": known.instance_alias or "",
             "promotion_rule": rule or known.promotion_rule or PromotionRule.NEUTRAL,
             "downtime": None if downtime is None else as_downtime(downtime),
-            "maintenance": None if maintenance is None else as_maintenance(maintenance),
             "tags": registry.tags_of.get(instance.key, ()),
             "pools": registry.pools_of.get(instance.key, ()),
         }

@@ -82,7 +82,7 @@ class Topology:
         self._writes: dict[InstanceKey, GreyState] = {}
         self._rewinds: dict[InstanceKey, Rewind | None] = {}
         self._unread: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
-        self._next_registry_change: datetime | None = None  # When the next downtime or maintenance begins or ends.
+        self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
         self._roles = Roles(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
         self._read: dict[InstanceKey, None] = {}  # The instances that were read, the oldest reading first.
@@ -298,8 +298,8 @@ class Topology:
         """Apply the registry entries; only their instances are derived again, because each failover changes some."""
         before, self._annotations.registry = self._annotations.registry, registry
         self._next_registry_change = registry.next_change(now)
-        spans = (*registry.downtimes, *registry.maintenances)  # If nothing else has changed, one began or ended.
-        scopes = set(spans) if registry is before else registry.scopes_changed_since(before)
+        # If no item has changed, a downtime began or ended.
+        scopes = set(registry.downtimes) if registry is before else registry.scopes_changed_since(before)
         clusters = self._membership.cluster_ids if FLEET in scopes else {scope.cluster_id for scope in scopes}
         named = {scope.instance for scope in scopes if scope.instance in self.instances}
         touched = {*clusters, *map(self._membership.cluster_id, named)}

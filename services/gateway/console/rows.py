@@ -45,7 +45,7 @@ def _whole_seconds(duration: Duration) -> int:
 
 def instance_row(instance: topology_pb2.Instance) -> Row:
     reading = instance.reading
-    downtime, maintenance = instance.downtime, instance.maintenance
+    downtime = instance.downtime
     return _compact(
         cluster=instance.cluster_id,
         alias=instance.alias,
@@ -70,9 +70,6 @@ def instance_row(instance: topology_pb2.Instance) -> Row:
         else None,
         downtime=_compact(by=downtime.owner, reason=downtime.reason, until=_milliseconds(downtime.end_time))
         if instance.HasField("downtime")
-        else None,
-        maintenance=_compact(by=maintenance.owner, reason=maintenance.reason)
-        if instance.HasField("maintenance")
         else None,
     )
 

@@ -252,7 +252,7 @@ async def _begin_downtime(asked: Asked) -> Any:
 
 async def _begin_maintenance(asked: Asked) -> Any:
     instance = asked.instance()
-    await asked.client.call(REGISTRY, "BeginMaintenance", instance=instance, owner=asked.at(2), reason=asked.at(3))
+    await asked.client.call(REGISTRY, "BeginDowntime", instance=instance, owner=asked.at(2), reason=asked.at(3))
     return Envelope(values.key(instance), f"Maintenance begun: {instance}")
 
 
@@ -263,13 +263,13 @@ async def _end_downtime(asked: Asked) -> Any:
 
 
 async def _end_maintenance(asked: Asked) -> Any:
-    """End a maintenance, given its instance or its id."""
-    end = partial(asked.client.call_unless_gone, REGISTRY, "EndMaintenance", owner=asked.user)
+    """End a downtime, given its instance, or the id that the route `maintenance` has listed."""
+    end = partial(asked.client.call_unless_gone, REGISTRY, "EndDowntime", owner=asked.user)
     if len(asked.path) == 1 and asked.at(0).isdecimal():
         number = int(asked.at(0))
-        for maintenance in await asked.client.listed(REGISTRY, "ListMaintenances", "maintenances"):
-            if maintenance.maintenance_id == number and maintenance.instance:
-                await end(instance=maintenance.instance, maintenance_id=number)
+        for downtime in await asked.client.listed(REGISTRY, "ListDowntimes", "downtimes"):
+            if downtime.written.log_index == number and downtime.instance:
+                await end(instance=downtime.instance)
         return Envelope(number, f"Maintenance ended: {number}")
     await end(instance=asked.instance())
     return Envelope(values.key(asked.instance()), f"Maintenance ended: {asked.instance()}")

@@ -349,24 +349,24 @@ async def _pool_lag(asked: Asked) -> Any:
 
 
 async def _maintenances(asked: Asked) -> Any:
-    maintenances = await asked.client.listed(REGISTRY, "ListMaintenances", "maintenances")
+    downtimes = await asked.client.listed(REGISTRY, "ListDowntimes", "downtimes")
     return [
         {
-            "MaintenanceId": maintenance.maintenance_id,
-            "Key": values.key(maintenance.instance),
-            "BeginTimestamp": values.time_text(maintenance.begin_time),
-            "Owner": maintenance.written.owner,
-            "Reason": maintenance.written.reason,
+            "MaintenanceId": downtime.written.log_index,
+            "Key": values.key(downtime.instance),
+            "BeginTimestamp": values.time_text(downtime.begin_time),
+            "Owner": downtime.written.owner,
+            "Reason": downtime.written.reason,
             "IsActive": True,
         }
-        for maintenance in maintenances
-        if maintenance.instance
+        for downtime in downtimes
+        if downtime.instance
     ]
 
 
 async def _in_maintenance(asked: Asked) -> Any:
     instance, _ = await asked.client.instance(asked.instance())
-    return Envelope(instance.endpoint, "true") if instance.HasField("maintenance") else Envelope("", "false")
+    return Envelope(instance.endpoint, "true") if instance.HasField("downtime") else Envelope("", "false")
 
 
 async def _resolve(asked: Asked) -> Any:

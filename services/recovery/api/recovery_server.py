@@ -24,7 +24,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.requests import Requests
 from services.recovery.core.cluster.attempts import Attempt
 from services.recovery.core.model import errors
-from services.recovery.core.model.change import ChangeKind, ChangeRefused, InMaintenance
+from services.recovery.core.model.change import ChangeKind, ChangeRefused
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.export.errors import ExportFailed, ExportUnknown
@@ -67,7 +67,6 @@ def _refusals(error: DomainError) -> tuple[Message, ...]:
 
 ERRORS: Final[ErrorTable] = {
     ChangeRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "CHANGE_REFUSED"),
-    InMaintenance: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "IN_MAINTENANCE"),
     RecordChanged: ErrorRule(grpc.StatusCode.ABORTED, "RECORD_CHANGED"),
     EpochChanged: ErrorRule(grpc.StatusCode.ABORTED, "EPOCH_CHANGED"),
     ExportFailed: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "EXPORT_FAILED"),

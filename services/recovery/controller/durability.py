@@ -105,7 +105,7 @@ class DurabilityKeeper:
         members = [
             (
                 (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
-                (server.data_center, server.downtime, server.maintenance, is_disturbed(situation, server)),
+                (server.data_center, server.downtime, is_disturbed(situation, server)),
                 altered(server.semi_sync, read_time=None, unacknowledged_count=None),
             )
             for server in situation.cluster

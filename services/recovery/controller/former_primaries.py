@@ -262,7 +262,7 @@ class FormerPrimaries:
         known = self._policies.topology().instances.get(instance.key, instance)  # With its registry data.
         downtimed = known.downtime is not None
         forbidden = self._recoveries.forbids(primary.cluster_id, instance.key) is not None
-        return downtimed or known.maintenance is not None or mode is not Mode.ACT or forbidden
+        return downtimed or mode is not Mode.ACT or forbidden
 
     async def _fence(self, primary: PublishedPrimary, instance: Instance) -> None:
         await self._recoveries.run(fence_of_former(self._node, primary, instance))

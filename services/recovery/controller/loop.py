@@ -290,6 +290,7 @@ class RecoveryApp:
             superseded=why_superseded(finding, self._state.snapshot, self._state.primaries),
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
             registry=self._state.registry,
+            pause=self._state.pause_of(finding.cluster_id, utc_now()),
             brake=self._policies.brake,
             paused_until=self._paused_until() if with_brake else None,
             vetoed=self._detecting.veto(finding),

@@ -86,7 +86,7 @@ class RecoveryNode:
         situation = Situation(
             self.policies.topology(), failed, utc_now(), automatic=automatic, has_agent=self.agents.watches(failed)
         )
-        policy = self.policies.planning(situation.cluster_id, automatic=automatic)
+        policy = self.policies.planning(situation.cluster_id)
         return replace(situation, policy=policy, former_primaries=self.state.former_primaries(situation.cluster_id))
 
     async def publish(

@@ -24,7 +24,7 @@ from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import Consensus
-from services.shared.registry.items import Registry, Scope, author, holds_at
+from services.shared.registry.items import Registry, Scope, author
 from services.shared.registry.policy import (
     Mode,
     Policy,
@@ -94,8 +94,8 @@ class Policies:
             cached = self._topology = replace(cached, snapshot=snapshot, result=result)
         return cached.result
 
-    def planning(self, cluster_id: str, *, automatic: bool) -> PlanningPolicy:
-        policy = replace(self.policy(cluster_id), hands_off=self._hands_off(automatic=automatic))
+    def planning(self, cluster_id: str) -> PlanningPolicy:
+        policy = replace(self.policy(cluster_id), hands_off=self._hands_off())
         state = self._node_state.registry.durability.get(cluster_id, policy.remembered)
         if not state.cluster_id and policy.durability is None:
             return policy
@@ -131,8 +131,8 @@ class Policies:
             return (
                 f"recoveries are disabled by {author(switch.written)}: `primacy setting set recoveries on --reason WHY`"
             )
-        if primary.maintenance is not None:
-            return f"{primary.key} is in maintenance by {primary.maintenance.owner}: see `primacy maintenance end`"
+        if (pause := self._node_state.pause_of(primary.cluster_id, utc_now())) is not None:
+            return f"the cluster is paused by {pause.owner}: see `primacy resume`"
         if primary.downtime is not None:
             return f"{primary.key} is in downtime by {primary.downtime.owner}: see `primacy downtime end`"
         return ""
@@ -166,19 +166,12 @@ class Policies:
         refused = f"not sent: the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
         return replace(step, outcome="; ".join(filter(None, (step.outcome, refused))))
 
-    def _hands_off(self, *, automatic: bool) -> Mapping[InstanceKey, str]:
-        registry, now = self._node_state.registry, utc_now()
-        by_policy = {
+    def _hands_off(self) -> Mapping[InstanceKey, str]:
+        return {
             scope.instance: f"policy of {scope} is `{mode.value}`, set by {author(policy.written)}"
-            for scope, policy in registry.policies.items()
+            for scope, policy in self._node_state.registry.policies.items()
             if scope.instance is not None and (mode := values_of(policy).get("mode", Mode.ACT)) is not Mode.ACT
         }
-        in_maintenance = {
-            scope.instance: f"it is in maintenance by {author(maintenance.written)}"
-            for scope, maintenance in registry.maintenances.items()
-            if scope.instance is not None and automatic and holds_at(maintenance, now)
-        }
-        return {**in_maintenance, **by_policy}
 
 
 @dataclass(frozen=True, slots=True)

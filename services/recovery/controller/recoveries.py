@@ -314,7 +314,7 @@ class Recoveries:
         return forbidden if registry is self._node.state.registry and recent else None
 
     def _runner(self, recovery: Recovery, guard: LeaseGuard) -> RecoveryRunner:
-        policy = self._node.policies.planning(recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC)
+        policy = self._node.policies.planning(recovery.cluster_id)
         side_effects = self.side_effects(recovery.cluster_id, recovery.failed, recovery.terms)
         machine = RecoveryMachine(
             recovery,

@@ -29,7 +29,6 @@ from services.recovery.core.change.change_context import ChangeContext, affected
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.change.server_changes import transactions_to_inject
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
-from services.recovery.core.cluster.registry_gates import end_of_maintenance
 from services.recovery.core.durability import why_unattainable
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.left_behind import absence_of, unfinished_copy
@@ -38,7 +37,6 @@ from services.recovery.core.model.change import (
     ChangePlan,
     ChangeRefused,
     ChangeRequest,
-    InMaintenance,
     Refused,
 )
 from services.recovery.core.model.errors import (
@@ -57,9 +55,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.situation import Situation, dead_between, descendants_below
-from services.shared.registry.items import Scope, author
 from services.shared.registry.policy import Durability
-from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
 from services.shared.topology.codes import code_for
 from services.shared.topology.instance import Instance
@@ -215,8 +211,6 @@ class Requests:
         if planned.refusal is not None:
             raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
         self._policies.require(server.cluster_id, server.key)
-        if server.maintenance is not None and server.maintenance.owner != owner:
-            raise InMaintenance(str(server.key), server.maintenance.owner, server.maintenance.reason)
         primary = self._state.primaries[self._state.cluster_of(cluster) or server.cluster_id]
         recovery = attachment(self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner)
         return await self._start(recovery, epoch)
@@ -306,12 +300,7 @@ class Requests:
             if known is not None and known.reading.last_seen_time is None:
                 way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
             return f"no recovery exists for {code_for(finding.orchestrator_code)}; to resolve it: {way_out}"
-        cluster_id = "" if known is None else known.cluster_id
-        held = self._state.registry.maintenance_of(cluster_id, failed, utc_now())
-        if held is None:
-            return f"`primacy explain {failed}` shows why"
-        held_by = f"{Scope.of(held)} is in maintenance by {author(held.written)}"
-        return f"{held_by}, so it is not analysed; {end_of_maintenance(held)}"
+        return f"`primacy explain {failed}` shows why"
 
     async def plan(
         self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None
@@ -370,7 +359,7 @@ class Requests:
         target = None if request.target is None else self._instance(request.target).key
         request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
         entry = self._state.primaries.get(instance.cluster_id)
-        planning = self._policies.planning(instance.cluster_id, automatic=False)
+        planning = self._policies.planning(instance.cluster_id)
         context = ChangeContext(
             snapshot,
             request,
@@ -399,22 +388,18 @@ class Requests:
         plan = await self.plan_change(request)
         if plan.refusal is not None:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
-        self._check_steps(plan, request)
+        self._check_steps(plan)
         recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
         return await self._recoveries.request(recovery, until_end=True)
 
-    def _check_steps(self, plan: ChangePlan, request: ChangeRequest) -> None:
+    def _check_steps(self, plan: ChangePlan) -> None:
         if not plan.cluster_id:
             raise InstanceUnknown(str(plan.instance))
         record = self._state.open_record(plan.cluster_id)
         if record is not None and record.recovery.kind is not RecoveryKind.RECONCILE:
             raise RecoveryOpen(plan.cluster_id, record.recovery.recovery_id)
-        instances = self._policies.topology().instances
         for key in sorted({step.instance for step in plan.steps if step.instance}):
             self._policies.require(plan.cluster_id, key)
-            taken = instances[key].maintenance if key in instances else None
-            if taken is not None and taken.owner != request.owner:
-                raise InMaintenance(str(key), taken.owner, taken.reason)
 
 
 def _affected(snapshot: TopologySnapshot, failed: Instance) -> tuple[Instance, ...]:

@@ -18,6 +18,7 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 from services.recovery.core.cluster.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
+from services.recovery.core.model.member import Pause
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
@@ -41,7 +42,7 @@ class NodeState:
     """The newest data of all streams.
 
     Attributes:
-        registry: The registry: downtimes, maintenance, policies and settings; a new object after every change.
+        registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
         passed_over: Servers that may be writable although the directory never had them, with the cluster: a recovery
             may have promoted them before it chose another one or failed; or they were replaced without ever being read.
@@ -94,10 +95,17 @@ class NodeState:
         return self._versions[_WHOLE], self._versions[cluster_id]
 
     def note_time(self, now: datetime) -> None:
-        """Increase the versions of clusters in which a downtime or a maintenance has begun or ended."""
+        """Increase the versions of clusters in which a downtime or a pause has begun or ended."""
         before, self._time = self._time, now
-        for spans in (self.registry.downtimes, self.registry.maintenances):
-            self._note_changed(scope for scope, span in spans.items() if holds_at(span, before) != holds_at(span, now))
+        downtimes = self.registry.downtimes.items()
+        self._note_changed(scope for scope, span in downtimes if holds_at(span, before) != holds_at(span, now))
+        paused = (entry for entry in self.primaries.values() if entry.pause is not None)
+        self._versions.update(entry.cluster_id for entry in paused if entry.is_paused(before) != entry.is_paused(now))
+
+    def pause_of(self, cluster_id: str, now: datetime) -> Pause | None:
+        """Return the pause of a cluster, unless it has expired."""
+        entry = self.primaries.get(cluster_id)
+        return entry.pause if entry is not None and entry.is_paused(now) else None
 
     def _note_changed(self, scopes: Iterable[Scope]) -> None:
         for scope in scopes:

@@ -154,7 +154,7 @@ class LoginChecks:
     def _is_checked(self, server: Instance) -> bool:
         mode = self._node.policies.policy(server.cluster_id, server.key).mode
         is_usable = not server.reading.has_failed and not server.stalled  # Each check would leave a hanging session.
-        return mode is not Mode.OBSERVE and server.maintenance is None and is_usable
+        return mode is not Mode.OBSERVE and is_usable
 
     def _due(self) -> list[str]:
         now_s = time.monotonic()

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.topology.convert import key_from_proto, rule_from_proto
-from services.shared.topology.instance import Downtime, Instance, Maintenance, PromotionRule, Tag
+from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -25,7 +25,7 @@ class Scope:
     instance: InstanceKey | None = None
 
     @classmethod
-    def of(cls, item: pb.Downtime | pb.Maintenance | pb.Policy) -> Scope:
+    def of(cls, item: pb.Downtime | pb.Policy) -> Scope:
         return cls(instance=key_from_proto(item.instance)) if item.instance else cls(item.cluster_id)
 
     def __str__(self) -> str:
@@ -43,14 +43,11 @@ def scopes_of(cluster_id: str, instance: InstanceKey | None = None) -> tuple[Sco
     return (*narrow, *((Scope(cluster_id),) if cluster_id else ()), FLEET)
 
 
-SpanT = TypeVar("SpanT", pb.Downtime, pb.Maintenance)
-
 RECOVERIES: Final = "recoveries"
 """Setting: the global switch; `off` = automatic recoveries are disabled, absent = enabled."""
 _OFF: Final = "off"
 _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
     "downtime": ("downtimes", Scope.of),
-    "maintenance": ("maintenances", Scope.of),
     "promotion_rule": ("rules", lambda rule: key_from_proto(rule.instance)),
     "instance_site": ("sites", lambda site: key_from_proto(site.instance)),
     "tag": ("tags", lambda tag: (key_from_proto(tag.instance), tag.name)),
@@ -77,7 +74,6 @@ class Registry:
     """
 
     downtimes: Mapping[Scope, pb.Downtime] = field(default_factory=dict)
-    maintenances: Mapping[Scope, pb.Maintenance] = field(default_factory=dict)
     rules: Mapping[InstanceKey, pb.InstancePromotionRule] = field(default_factory=dict)
     tags: Mapping[tuple[InstanceKey, str], pb.Tag] = field(default_factory=dict)
     pools: Mapping[str, pb.Pool] = field(default_factory=dict)
@@ -110,7 +106,7 @@ class Registry:
 
     def scopes_changed_since(self, before: Registry) -> set[Scope]:
         """Return the scopes of all items that have changed, except policies and settings."""
-        spans = _changed(before.downtimes, self.downtimes) | _changed(before.maintenances, self.maintenances)
+        spans = _changed(before.downtimes, self.downtimes)
         instances = _changed(before.rules, self.rules) | {key for key, _ in _changed(before.tags, self.tags)}
         instances |= _changed(before.sites, self.sites)
         for name in _changed(before.pools, self.pools):
@@ -144,11 +140,10 @@ class Registry:
 
     def downtime_of(self, cluster_id: str, instance: InstanceKey, now: datetime) -> pb.Downtime | None:
         """Return the downtime that applies to an instance: its own, or that of its cluster."""
-        return _active_span(self.downtimes, cluster_id, instance, now)
-
-    def maintenance_of(self, cluster_id: str, instance: InstanceKey, now: datetime) -> pb.Maintenance | None:
-        """Return the maintenance that applies to an instance: its own, or that of its cluster."""
-        return _active_span(self.maintenances, cluster_id, instance, now)
+        if not self.downtimes:
+            return None  # The usual case, checked for each instance at each probe.
+        candidates = (self.downtimes.get(scope) for scope in scopes_of(cluster_id, instance))
+        return next((downtime for downtime in candidates if downtime is not None and holds_at(downtime, now)), None)
 
     def rule_of(self, instance: InstanceKey) -> PromotionRule | None:
         item = self.rules.get(instance)
@@ -162,22 +157,19 @@ class Registry:
         return ""
 
     def next_change(self, now: datetime) -> datetime | None:
-        """Return when the next downtime or maintenance begins or ends; None = none does."""
-        spans: tuple[pb.Downtime | pb.Maintenance, ...] = (*self.downtimes.values(), *self.maintenances.values())
-        times = (time for span in spans for time in (begin_of(span), end_of(span)) if time > now)
+        """Return when the next downtime begins or ends; None = none does."""
+        times = (time for span in self.downtimes.values() for time in (begin_of(span), end_of(span)) if time > now)
         return min(times, default=None)
 
     def on(self, instance: Instance, now: datetime) -> Instance:
-        """Return an instance with its downtime, maintenance and rule from the registry instead of reported ones."""
+        """Return an instance with its downtime and rule from the registry instead of reported ones."""
         downtime = self.downtime_of(instance.cluster_id, instance.key, now)
-        maintenance = self.maintenance_of(instance.cluster_id, instance.key, now)
         rule = self.rule_of(instance.key)
-        if downtime is None and maintenance is None and rule is None:
+        if downtime is None and rule is None:
             return instance
         return replace(
             instance,
             downtime=as_downtime(downtime) if downtime is not None else instance.downtime,
-            maintenance=as_maintenance(maintenance) if maintenance is not None else instance.maintenance,
             promotion_rule=instance.promotion_rule if rule is None else rule,
         )
 
@@ -187,7 +179,7 @@ class Registry:
         now: datetime,
         before: tuple[TopologySnapshot, TopologySnapshot] | None = None,
     ) -> TopologySnapshot:
-        """Return a topology with the downtimes, maintenances and promotion rules from the registry.
+        """Return a topology with the downtimes and promotion rules from the registry.
 
         Args:
             before: An earlier topology with its result, under the same items: unchanged instances are taken from it.
@@ -203,7 +195,7 @@ class Registry:
     @cached_property
     def _scopes(self) -> tuple[frozenset[str], frozenset[InstanceKey]]:
         """The clusters and instances that registry items apply to."""
-        scopes = {*self.downtimes, *self.maintenances}
+        scopes = self.downtimes.keys()
         named = {*self.rules, *(scope.instance for scope in scopes if scope.instance is not None)}
         return frozenset(scope.cluster_id for scope in scopes if scope.cluster_id), frozenset(named)
 
@@ -221,23 +213,16 @@ def _changed(before: Mapping[Any, object], after: Mapping[Any, object]) -> set[A
     return {key for key in before.keys() | after.keys() if before.get(key) is not after.get(key)}
 
 
-def _active_span(spans: Mapping[Scope, SpanT], cluster_id: str, instance: InstanceKey, now: datetime) -> SpanT | None:
-    if not spans:
-        return None  # The usual case, checked for each instance at each probe.
-    candidates = (spans.get(scope) for scope in scopes_of(cluster_id, instance))
-    return next((span for span in candidates if span is not None and holds_at(span, now)), None)
-
-
-def holds_at(span: pb.Downtime | pb.Maintenance, now: datetime) -> bool:
-    """Return whether a downtime or a maintenance has begun and has not ended."""
+def holds_at(span: pb.Downtime, now: datetime) -> bool:
+    """Return whether a downtime has begun and has not ended."""
     return begin_of(span) <= now < end_of(span)
 
 
-def begin_of(span: pb.Downtime | pb.Maintenance) -> datetime:
+def begin_of(span: pb.Downtime) -> datetime:
     return span.begin_time.ToDatetime(UTC)
 
 
-def end_of(span: pb.Downtime | pb.Maintenance) -> datetime:
+def end_of(span: pb.Downtime) -> datetime:
     return span.end_time.ToDatetime(UTC)
 
 
@@ -250,8 +235,3 @@ def author(written: pb.Written) -> str:
 def as_downtime(item: pb.Downtime) -> Downtime:
     """Return a downtime as an attribute of an instance."""
     return Downtime(item.written.owner, item.written.reason, end_of(item))
-
-
-def as_maintenance(item: pb.Maintenance) -> Maintenance:
-    """Return a maintenance as an attribute of an instance."""
-    return Maintenance(item.written.owner, item.written.reason, end_of(item))

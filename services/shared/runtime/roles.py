@@ -79,9 +79,9 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     },
     "primacy.consensus.v1.PrimaryService": {_V: "GetPrimary WatchPrimary ListPrimaries WatchPrimaries"},
     "primacy.consensus.v1.RegistryService": {
-        _V: "ListDowntimes ListMaintenances ListPromotionRules ListSites ListTags "
+        _V: "ListDowntimes ListPromotionRules ListSites ListTags "
         "ListPools ListClusterNames ListPolicies ListSettings ListServerKeys ListDurabilityStates WatchRegistry",
-        _O: "BeginDowntime EndDowntime BeginMaintenance EndMaintenance SetPromotionRule DeletePromotionRule SetTag "
+        _O: "BeginDowntime EndDowntime SetPromotionRule DeletePromotionRule SetTag "
         "DeleteTag SetSite DeleteSite SetPool DeletePool SetClusterName DeleteClusterName DeleteServerKey",
         _A: "SetPolicy DeletePolicy DeleteDurabilityState SetSetting DeleteSetting",
     },

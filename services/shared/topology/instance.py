@@ -49,15 +49,6 @@ class Downtime:
 
 
 @dataclass(frozen=True, slots=True)
-class Maintenance:
-    """Exclusive use of an instance by an operator; `end_time` None = until it is ended."""
-
-    owner: str
-    reason: str
-    end_time: datetime | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class Tag:
     """A tag on an instance; it has no effect on recoveries."""
 
@@ -151,7 +142,6 @@ class Instance(Value, frozen=True):
     first_seen_time: datetime | None = None
     tags: tuple[Tag, ...] = ()
     pools: tuple[str, ...] = ()
-    maintenance: Maintenance | None = None
     suspicion: Suspicion | None = None
     grey: GreyState | None = None
     channels_left_over: bool = False
@@ -200,7 +190,6 @@ class Instance(Value, frozen=True):
             or self.shares_uuid
             or self.moved
             or self.resolves_elsewhere
-            or self.maintenance
             or self.commit_wait
             or (self.channels_in_use and not self.replicating)
             or (self.group and self.group.state is not GroupMemberState.ONLINE)

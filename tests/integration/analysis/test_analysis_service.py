@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 
 import grpc
@@ -14,9 +15,10 @@ from grpc_health.v1 import health_pb2
 from grpc_status import rpc_status
 from primacy.analysis.v1 import analysis_pb2 as pb
 
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.status import parse_error
 from services.shared.topology.convert import key_from_proto
-from services.shared.topology.instance import Maintenance
+from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey
 from tests.integration.analysis.conftest import Analysis, FakeDiscovery
 from tests.support.eventually import eventually
@@ -190,15 +192,18 @@ async def test_what_is_weak_is_listed(analysis: Analysis, discovery: FakeDiscove
 async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
     analysis: Analysis, discovery: FakeDiscovery
 ) -> None:
-    hidden = replace(a_primary(answers=False), maintenance=Maintenance("ops", "a new disk"))
+    hidden = replace(a_primary(answers=False), downtime=Downtime("ops", "a new disk", utc_now() + timedelta(hours=1)))
     discovery.snapshot = a_topology(hidden, a_replica(1, State.FAILING))
     await until_serving(analysis)
-    await until_listed(analysis)
+    await until_listed(analysis, "db0")
     response = await analysis.stub.Explain(pb.ExplainRequest(instance="db0:3306"))
     (explanation,) = response.explanations
     assert [rule.kind for rule in explanation.rules if rule.decides] == [pb.FINDING_KIND_DEAD_PRIMARY]
     (suppression,) = explanation.suppressions
-    assert (suppression.name, suppression.remedy) == ("maintenance", "wait until the maintenance ends, or end it")
+    assert (suppression.name, suppression.remedy) == (
+        "downtime",
+        "wait until the downtime ends, or start a recovery by hand",
+    )
 
 
 @pytest.mark.parametrize(

@@ -94,28 +94,15 @@ async def test_downtime_ends_by_itself_though_nobody_writes(
 
 
 async def test_repeated_request_takes_effect_once(registry: RegistryServiceAsyncStub) -> None:
-    request = pb.BeginMaintenanceRequest(instance=at("db2"), **origin())
-    first = await registry.BeginMaintenance(request)
-    assert await registry.BeginMaintenance(request) == first
-    await registry.EndMaintenance(pb.EndMaintenanceRequest(instance=request.instance, **origin()))
-    assert await registry.BeginMaintenance(request) == first, "P1: the first answer, without effect"
-    assert not (await registry.ListMaintenances(pb.ListMaintenancesRequest(instance=request.instance))).maintenances
+    request = pb.BeginDowntimeRequest(instance=at("db2"), **origin())
+    first = await registry.BeginDowntime(request)
+    assert await registry.BeginDowntime(request) == first
+    await registry.EndDowntime(pb.EndDowntimeRequest(instance=request.instance, **origin()))
+    assert await registry.BeginDowntime(request) == first, "P1: the first answer, without effect"
+    assert not (await registry.ListDowntimes(pb.ListDowntimesRequest(instance=request.instance))).downtimes
     request.instance = "db3"
-    reused = await refusal(registry.BeginMaintenance(request))
+    reused = await refusal(registry.BeginDowntime(request))
     assert (reused.code, reused.reason) == (grpc.StatusCode.ALREADY_EXISTS, "REQUEST_ID_REUSED")
-
-
-async def test_maintenance_has_one_holder_at_a_time(registry: RegistryServiceAsyncStub) -> None:
-    instance = at("db4")
-    held = (await registry.BeginMaintenance(pb.BeginMaintenanceRequest(instance=instance, **origin()))).maintenance
-    second = await refusal(registry.BeginMaintenance(pb.BeginMaintenanceRequest(instance=instance, **origin())))
-    assert (second.reason, second.metadata["owner"]) == ("MAINTENANCE_HELD", OWNER)
-    longer = pb.BeginMaintenanceRequest(
-        instance=instance, maintenance_id=held.maintenance_id, duration=seconds(3600), **origin()
-    )
-    prolonged = (await registry.BeginMaintenance(longer)).maintenance
-    assert prolonged.maintenance_id == held.maintenance_id
-    assert prolonged.end_time.seconds > held.end_time.seconds
 
 
 async def test_rules_tags_pools_names_and_settings_are_kept(

@@ -71,13 +71,6 @@ async def as_json(ask: Ask, line: str) -> Any:
             id="downtime-of-a-cluster",
         ),
         pytest.param(
-            "maintenance begin db1:3306 --reason upgrade",
-            "maintenance list",
-            "maintenance end db1:3306",
-            "db1:3306  maintenance ",
-            id="maintenance",
-        ),
-        pytest.param(
             "rule set db1:3306 prefer-not --for 1h",
             "rule list db1:3306",
             "rule delete db1:3306",
@@ -163,14 +156,6 @@ async def test_repeated_request_id_changes_nothing(ask: Ask) -> None:
     assert await as_json(ask, f"tag set db9:3306 once=1 --request-id {request_id}") == first
     assert (await as_json(ask, "tag list db9:3306"))["tags"][0]["value"] == "2"
     await ask(f"tag set db9:3306 once=3 --request-id {request_id}", code=1)
-
-
-async def test_somebody_elses_maintenance_refuses_with_its_owner(ask: Ask) -> None:
-    held = await as_json(ask, "maintenance begin db8:3306 --reason upgrade --owner alice")
-    assert "alice" in await ask("maintenance begin db8:3306 --reason mine", code=1)
-    prolonged = await as_json(ask, f"maintenance begin db8:3306 --reason more --prolong {held['maintenance_id']}")
-    assert prolonged["maintenance_id"] == held["maintenance_id"]
-    await ask("maintenance end db8:3306 --id 1", code=1)
 
 
 @pytest.mark.parametrize(

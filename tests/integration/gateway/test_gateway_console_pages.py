@@ -235,7 +235,6 @@ _REMEDIES = {
     f"errant inject {_REPLICA}": "InjectEmpty",
     f"semi-sync {_REPLICA} --replica on": "SetSemiSync",
     "downtime end shop": "EndDowntime",
-    f"maintenance end {_REPLICA}": "EndMaintenance",
     "policy set shop --mode act --reason WHY": "SetPolicy",
 }
 

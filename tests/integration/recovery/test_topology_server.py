@@ -17,7 +17,6 @@ from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS, TOPOLOGY
 from services.recovery.core.model.finding import ConsensusLeader
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode
-from services.shared.runtime.clock import utc_now
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
@@ -26,7 +25,7 @@ from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import CLUSTER, READ, key, primary, replica
-from tests.support.registry_items import maintenance_item, policy_item, written
+from tests.support.registry_items import policy_item
 
 A, B = "a", "b"
 REQUEST = "0b8e4d3a-0000-4000-8000-0000000000aa"
@@ -93,15 +92,6 @@ async def test_what_may_not_be_changed_is_not(served: Served) -> None:
     assert (code, reason, facts["refusal"]) == (PRECONDITION, "CHANGE_REFUSED", "SAME_INSTANCE")
     plan = (await served.stub.Relocate(relocation(source=A, validate_only=True))).change
     assert plan.refusal == change_pb2.CHANGE_REFUSAL_SAME_INSTANCE
-
-    now = utc_now()
-    hour = now, now + timedelta(hours=1)
-    node.apply_registry(maintenance_item(Scope(instance=key("a")), *hour, written("bob", "a new disk")))
-    code, reason, facts = await refused(served.stub.Relocate(relocation()))
-    assert (code, reason, facts["owner"]) == (PRECONDITION, "IN_MAINTENANCE", "bob")
-    # A maintenance does not block its owner.
-    node.apply_registry(maintenance_item(Scope(instance=key("a")), *hour, written("ada")))
-    assert (await served.stub.Relocate(relocation())).change.state == recovery_pb2.TopologyChange.STATE_SUCCEEDED
 
     node.apply_registry(policy_item(Scope(instance=key("b")), mode=Mode.ADVISE))
     detach = pb.DetachRequest(instance=B)

@@ -156,7 +156,6 @@ class FakeFleet:
             self.servers[known.key],
             promotion_rule=known.promotion_rule,
             downtime=known.downtime,
-            maintenance=known.maintenance,
         )
 
     def _block(self, command: Command, key: InstanceKey) -> StepResult:

@@ -15,7 +15,7 @@ from google.protobuf import json_format
 from services.analysis.core.kinds import FindingKind, StructureWarning
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.convert import snapshot_to_proto
-from services.shared.topology.instance import Downtime, Instance, Maintenance
+from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import (
@@ -266,7 +266,6 @@ WARNINGS: Final[Mapping[StructureWarning, Example]] = {
 _DEAD = dead(_FAIL, _FAIL)
 
 SUPPRESSIONS: Final[Mapping[str, Example]] = {
-    "maintenance": Example((replace(_DEAD[0], maintenance=Maintenance("ops", "a new disk")), *_DEAD[1:]), hidden=True),
     "ignored_host": Example(_DEAD, hidden=True, settings={"recovery_ignore_hostname_filters": ["^db0$"]}),
     "downtime": Example((replace(_DEAD[0], downtime=DOWNTIME), *_DEAD[1:]), K.DEAD_PRIMARY, hidden=True),
     "replicas_downtime": Example(

@@ -18,7 +18,7 @@ from services.analysis.core.model import (
     kind_to_proto,
 )
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Downtime, Instance, Maintenance
+from services.shared.topology.instance import Downtime, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState, SemiSync
@@ -323,12 +323,10 @@ class TestChangelog:
             (K.UNREACHABLE_PRIMARY, K.NO_PROBLEM, 7.0),
         ]
 
-    def test_what_is_not_told_is_recorded_unless_in_maintenance(self, analyst: Analyst) -> None:
+    def test_what_is_not_told_is_recorded(self, analyst: Analyst) -> None:
         downtimed = replace(a_primary(), downtime=Downtime("ops", "disk", at(60)))
         analyst.take(a_topology(downtimed, a_replica(1)), START)
         analyst.take(delta(replace(downtimed, reading=failed_reading())), at(2))
-        assert len(self.told(analyst)) == 1
-        analyst.take(delta(replace(a_primary(), maintenance=Maintenance("ops", "disk"))), at(3))
         assert len(self.told(analyst)) == 1
 
     def test_instances_nobody_reads_from_make_no_rows(self, analyst: Analyst) -> None:

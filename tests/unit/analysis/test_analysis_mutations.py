@@ -183,7 +183,6 @@ def test_consequences_are_those_of_the_reference() -> None:
 @pytest.mark.parametrize("name", SUPPRESSIONS)
 def test_effects_differ(name: str) -> None:
     expected = {
-        "maintenance": why_omitted,
         "ignored_host": why_omitted,
         "downtime": why_skipped,
         "replicas_downtime": why_skipped,

@@ -1,4 +1,4 @@
-"""What the group has agreed on is looked at live: downtimes, maintenances, settings, the off switch, policies."""
+"""What the group has agreed on is looked at live: downtimes, settings, the off switch, policies."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey
 from tests.support.registry_items import (
     downtime_item,
-    maintenance_item,
     policy_item,
     registry_of,
     rule_item,
@@ -89,14 +88,6 @@ def test_the_downtime_of_replicas_reaches_their_source() -> None:
     assert skipped(analyst) == [False]
     analyst.take_registry(downtimes(*replicas), at(4))
     assert skipped(analyst) == [True]
-
-
-@pytest.mark.parametrize("scope", [ONE, CLUSTER])
-def test_what_is_in_maintenance_is_not_told(analyst: Analyst, scope: Scope) -> None:
-    analyst.take_registry(Registry(maintenances={scope: maintenance_item(scope, at(0), at(10), OPS)}), at(3))
-    assert analyst.findings() == ()
-    analyst.tick(at(10))
-    assert [finding.kind for finding in analyst.findings()] == [K.DEAD_PRIMARY]
 
 
 def test_a_promotion_rule_reaches_the_advice(analyst: Analyst) -> None:

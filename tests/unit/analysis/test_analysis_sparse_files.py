@@ -135,7 +135,7 @@ def test_who_also_reads_from_its_replica_is_no_top_of_a_pair(
 
 def test_every_field_of_a_file_may_be_null(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     nulls: Written = dict.fromkeys(
-        ["server_uuid", "version", "read_only", "log_bin", "depth", "downtime", "maintenance", "semi_sync", "group"]
+        ["server_uuid", "version", "read_only", "log_bin", "depth", "downtime", "semi_sync", "group"]
     )
     reading = {**INVALID, **dict.fromkeys(["last_seen_time", "last_checked_time", "latency", "partial_success"])}
     values = {

@@ -17,7 +17,7 @@ def message(after_batch: int) -> Outgoing:
 
 
 def row(name: str) -> Change:
-    return put(ITEMS, ("setting", name, b"", 1, None, 1, "me", "", 1, 1))
+    return put(ITEMS, ("setting", name, b"", 1, None, "me", "", 1, 1))
 
 
 def test_message_leaves_when_its_batch_is_durable_and_not_before() -> None:

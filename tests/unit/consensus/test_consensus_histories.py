@@ -52,8 +52,6 @@ CONFIGURATIONS = st.sampled_from(
 COMMANDS: st.SearchStrategy[Command] = st.one_of(
     st.builds(registry.begin_downtime, ORIGINS, TARGETS, NUMBERS, st.none() | st.integers(0, 99), SPANS),
     st.builds(registry.end_downtime, ORIGINS, TARGETS),
-    st.builds(registry.begin_maintenance, ORIGINS, TARGETS, SPANS, SMALL),
-    st.builds(registry.end_maintenance, ORIGINS, TARGETS, SMALL),
     st.builds(registry.set_promotion_rule, ORIGINS, INSTANCES, st.sampled_from(["prefer", "must_not"]), MAYBE_SPAN),
     st.builds(registry.delete_promotion_rule, ORIGINS, INSTANCES),
     st.builds(registry.set_tag, ORIGINS, INSTANCES, NAMES, NAMES),

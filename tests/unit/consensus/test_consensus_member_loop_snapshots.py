@@ -396,7 +396,7 @@ async def test_loop_does_other_things_while_a_snapshot_is_framed() -> None:
 
 async def test_member_goes_on_while_it_makes_a_large_state_of_a_snapshot() -> None:
     """N4: heartbeats are answered meanwhile; a group with nobody to spare would lose its leader otherwise."""
-    rows = [("tag", f"db{number}:3306 rack", b"", 1, None, 1, "owner", "", 1, 1_000) for number in range(50_000)]
+    rows = [("tag", f"db{number}:3306 rack", b"", 1, None, "owner", "", 1, 1_000) for number in range(50_000)]
     data = b"".join(encode_snapshot(replace(BLANK, applied_index=9, applied_term=1), {ITEMS: rows}, GROUP))
     with group(1) as members:
         installing = asyncio.ensure_future(members[1].loop.install_snapshot(data, 2))

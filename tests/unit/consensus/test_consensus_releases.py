@@ -25,7 +25,6 @@ from services.consensus.core.state.group import encode_member
 from tests.support.machine_script import GRANT, Script, origin
 from tests.support.registry_commands import (
     begin_downtime,
-    begin_maintenance,
     set_cluster_name,
     set_policy,
     set_pool,
@@ -47,7 +46,6 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     AcknowledgeRecoveries("ops", "seen"),
     set_tag(origin("q2"), "db1:3306", "rack", "r1"),
     begin_downtime(origin("q3"), "instance:db1:3306", None, None, 50),
-    begin_maintenance(origin("q4"), "cluster:c1", 50, 0),
     set_promotion_rule(origin("q5"), "db1:3306", "prefer", 50),
     set_pool(origin("q6"), "readers", ("db2:3306", "db1:3306"), None),
     set_cluster_name(origin("q7"), "c1", "shop", "shop.example"),
@@ -59,7 +57,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "1c9cbc786d7738671f3f7c3a617ed6ac"
+DIGEST = "3c8e8a21a8108222d82dddd9378d7c5a"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -30,8 +30,6 @@ from services.consensus.core.state.rows import Row
 from tests.support.machine_script import GRANT, Script
 from tests.support.registry_commands import (
     begin_downtime,
-    begin_maintenance,
-    end_maintenance,
     set_cluster_name,
     set_policy,
     set_pool,
@@ -76,8 +74,6 @@ JOURNAL: st.SearchStrategy[Command] = st.one_of(
 )
 REGISTRY: st.SearchStrategy[Command] = st.one_of(
     st.builds(begin_downtime, ORIGINS, TARGETS, st.none(), st.none(), st.integers(1, 30)),
-    st.builds(begin_maintenance, ORIGINS, TARGETS, st.integers(1, 30), st.just(0)),
-    st.builds(end_maintenance, ORIGINS, TARGETS, st.just(0)),
     st.builds(set_promotion_rule, ORIGINS, INSTANCES, st.sampled_from(["must", "neutral"]), SPANS),
     st.builds(set_tag, ORIGINS, INSTANCES, st.sampled_from(["b", "a"]), st.just("v")),
     st.builds(set_setting, ORIGINS, st.sampled_from(["recoveries", "colour"]), st.sampled_from(["on", "blue"])),

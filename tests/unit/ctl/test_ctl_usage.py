@@ -52,7 +52,7 @@ def test_help_lists_every_command_and_the_exit_codes(capsys: pytest.CaptureFixtu
     shown = capsys.readouterr().out
     commands = "up status health discover topology findings explain analyze preflight plan recoveries primaries"
     changes = "recover switchover failover cancel"
-    groups = "downtime maintenance rule tag pool name policy setting host"
+    groups = "downtime rule tag pool name policy setting host"
     assert all(f"\n  {command} " in shown for command in (*commands.split(), *changes.split(), *groups.split()))
     assert "Exit codes: 0 done;" in shown
 

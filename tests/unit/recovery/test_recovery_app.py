@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -21,7 +20,6 @@ from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, P
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader
@@ -32,7 +30,6 @@ from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, replica
-from tests.support.registry_items import maintenance_item, written
 
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
 
@@ -249,12 +246,6 @@ async def test_request_that_finds_nothing_to_act_upon_says_why() -> None:
     unreachable = replace(FINDING, actionable=False, way_out="a replica that responds")
     node.node_state.change_findings((unreachable,), (), first=False)
     with pytest.raises(NoActionableFinding, match="to resolve it: a replica that responds"):
-        await node.app.requests.start(P, "", Terms(), "me")
-    node.node_state.change_findings((), (P,), first=False)
-    scope, hour = Scope(CLUSTER), timedelta(hours=1)
-    held = maintenance_item(scope, utc_now() - hour, utc_now() + hour, written("ada", "disks"))
-    node.node_state.registry = Registry(maintenances={scope: held})
-    with pytest.raises(NoActionableFinding, match=f"by ada .*`primacy maintenance end {CLUSTER}`"):
         await node.app.requests.start(P, "", Terms(), "me")
 
 

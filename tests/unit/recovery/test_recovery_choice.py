@@ -13,7 +13,7 @@ from services.recovery.core.model.step import StepKind
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.policy import LossRule
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
-from services.shared.topology.instance import Downtime, Maintenance, PromotionRule
+from services.shared.topology.instance import Downtime, PromotionRule
 from services.shared.topology.server import GreyState, WriteProbeState
 from tests.support.recovery.topologies import (
     ACKER,
@@ -42,7 +42,6 @@ EQUALS = [
     pytest.param({"executed": 99, "lag": SECOND}, {"data_center": "west"}, "a", id="a second is nothing"),
     pytest.param({"executed": 99, "lag": SECOND}, {}, "b", id="unless all else is equal"),
     pytest.param({"downtime": Downtime("me", "disk", NOW)}, {}, "b", id="in downtime"),
-    pytest.param({"maintenance": Maintenance("me", "disk")}, {}, "b", id="in maintenance"),
     pytest.param({"grey": GreyState(WriteProbeState.DISK_FULL)}, {"data_center": "west"}, "b", id="its disk is full"),
     pytest.param(
         {}, {"executed": 9, "lag": HOUR, "promotion_rule": PREFER}, "a", id="a preferred one with an hour to apply"

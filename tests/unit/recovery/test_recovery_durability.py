@@ -90,7 +90,7 @@ def test_commits_always_have_a_replica_while_the_settings_change() -> None:
     servers = primary(reading=READ, semi_sync=OFF), live("a", "east"), live("b", semi_sync=OFF)
     policy = PlanningPolicy(durability=CROSS_SITE)
     assert switches(reconciled(policy, *servers)) == [("b", True), ("p", True), ("a", False)]
-    held = replace(policy, hands_off={key("b"): "maintenance"})
+    held = replace(policy, hands_off={key("b"): "observed"})
     assert switches(reconciled(held, primary(reading=READ, semi_sync=WAITS), *servers[1:])) == []
 
 

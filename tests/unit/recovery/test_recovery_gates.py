@@ -11,13 +11,14 @@ import pytest
 from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
 from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
+from services.recovery.core.model.member import Pause
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Mode, Policy, WithoutObservers, effective_policy
 from tests.support.recovery.topologies import CLUSTER, NOW, P, key
-from tests.support.registry_items import downtime_item, maintenance_item, policy_item, setting_item, written
+from tests.support.registry_items import downtime_item, policy_item, setting_item, written
 
 FINDING: Final = Finding(
     CLUSTER, "shop", P, "DEAD_PRIMARY", "DeadMaster", actionable=True, detect_time=NOW - timedelta(seconds=1)
@@ -147,10 +148,6 @@ def down(scope: Scope) -> Registry:
     return Registry(downtimes={scope: downtime_item(scope, NOW - HOUR, IN_AN_HOUR, ADA)})
 
 
-def taken(scope: Scope) -> Registry:
-    return Registry(maintenances={scope: maintenance_item(scope, NOW - HOUR, IN_AN_HOUR, ADA)})
-
-
 OFF: Final = Registry(settings={"recoveries": setting_item("recoveries", "off", ADA)})
 REGISTRY_BLOCKERS = [
     pytest.param(OFF, BlockerKind.RECOVERIES_DISABLED, None, "primacy setting set recoveries on", id="off switch"),
@@ -163,9 +160,6 @@ REGISTRY_BLOCKERS = [
     ),
     pytest.param(
         down(Scope(CLUSTER)), BlockerKind.DOWNTIME, IN_AN_HOUR, f"downtime end {CLUSTER}", id="downtime of the cluster"
-    ),
-    pytest.param(
-        taken(Scope(CLUSTER)), BlockerKind.MAINTENANCE, IN_AN_HOUR, f"maintenance end {CLUSTER}", id="maintenance"
     ),
 ]
 
@@ -327,3 +321,10 @@ def test_follower_is_told_whom_to_ask() -> None:
     blocked = first_blocker(FINDING, seen(leadership=FOLLOWS))
     assert blocked is not None
     assert "node2 is the leader at n2:14053" in blocked.reason
+
+
+def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
+    blocked = first_blocker(FINDING, seen(pause=Pause("ada", "upgrade", IN_AN_HOUR)))
+    assert blocked is not None
+    assert (blocked.blocker, blocked.by, blocked.until_time) == (BlockerKind.PAUSED, "ada", IN_AN_HOUR)
+    assert "`primacy resume shop`" in blocked.unblocks

@@ -54,7 +54,7 @@ FENCE_REQUIRED = {"policy": PlanningPolicy(fence_required=True)}
 FORCED = {"kind": RecoveryKind.FORCED_FAILOVER}
 REFUSED = {"fence": FenceResult(1, StepState.FAILED, refused=True)}
 ENDED = {"maybe_promoted": {B}, "ended": {B}}
-HANDS_OFF = {"policy": PlanningPolicy(hands_off={B: "maintenance"})}
+HANDS_OFF = {"policy": PlanningPolicy(hands_off={B: "observed"})}
 BUSY = {"steps": [Step(1, StepKind.MAKE_READ_ONLY, B, state=StepState.FAILED)]}
 OWN = f"{gtids(100)},{replica('b').server_uuid}:1"
 WRITABLE = replica("b", read_only=False)
@@ -103,7 +103,7 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
     "read-only replica": (replica("b"), {}, NO_WRITER),
     "setting not known": (replica("b", read_only=None), {}, FORBIDS),
     "writable replica": (WRITABLE, {}, FORBIDS),
-    "writable replica in maintenance": (WRITABLE, HANDS_OFF, Waiver.OVERRIDE),
+    "writable replica under `observe`": (WRITABLE, HANDS_OFF, Waiver.OVERRIDE),
     "could not be made read-only": (WRITABLE, BUSY, Waiver.BUSY_REPLICA),
     "the same, then promoted": (PROMOTED, BUSY, FORBIDS),
     "broken and errant, then silent": (
@@ -113,7 +113,7 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
     ),
     "promoted by hand": (PROMOTED, {}, FORBIDS),
     "promoted by hand, forced": (PROMOTED, FORCED, FORBIDS),
-    "promoted by hand in maintenance": (PROMOTED, HANDS_OFF, FORBIDS),
+    "promoted by hand under `observe`": (PROMOTED, HANDS_OFF, FORBIDS),
     "promoted by hand, then silent": (silent(PROMOTED), {}, FORBIDS),
     "the same with its channel": (
         silent(replica("b", read_only=False, sql_state=ThreadState.OFF, executed_gtid_set=OWN)),
@@ -311,7 +311,7 @@ DONORS: dict[str, tuple[dict[str, Any], dict[str, Any], dict[str, Any], bool]] =
     "filters": ({"settings": FILTERS}, {}, {}, False),
     "logs no replicated changes": ({"log_replica_updates": False}, {}, {}, False),
     "has purged them": ({"purged_gtid_set": gtids(101)}, {}, {}, False),
-    "in maintenance": ({}, {}, HANDS_OFF, False),
+    "under `observe`": ({}, {}, HANDS_OFF, False),
     "could not be promoted": ({}, {}, earlier(StepKind.PROMOTE, B, StepState.FAILED), False),
     "its promotion never began": ({}, {}, earlier(StepKind.PROMOTE, B, StepState.SKIPPED), True),
     "candidate's position unknown": ({}, {"executed_gtid_set": "…"}, {}, False),

@@ -26,7 +26,7 @@ from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
 from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, replica, uuid
-from tests.support.registry_items import downtime_item, maintenance_item, policy_item, rule_item, setting_item, written
+from tests.support.registry_items import downtime_item, policy_item, rule_item, setting_item, written
 
 ADA: Final = written("ada", "careful")
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
@@ -136,13 +136,6 @@ async def test_request_goes_on_although_automatic_recoveries_are_off() -> None:
 NOBODY_THERE = [
     pytest.param(policy(Mode.OBSERVE, Scope(instance=key("a"))), "policy of a:3306 is `observe`", id="policy"),
     pytest.param(rule_item(key("a"), PromotionRule.MUST_NOT, by=ADA), "promotion rule is MUST_NOT", id="rule"),
-    pytest.param(
-        maintenance_item(
-            Scope(instance=key("a")), utc_now() - HOUR, utc_now() + HOUR, ADA
-        ),
-        "maintenance by ada",
-        id="maintenance",
-    ),
 ]  # fmt: skip
 
 
@@ -190,7 +183,7 @@ async def test_loss_rule_of_the_cluster_steers_the_choice() -> None:
         (blocked,) = node.app.blocked("")
         assert blocked.blocker is BlockerKind.NO_PROMOTION_CANDIDATE
         assert "loss_rule is lossless" in blocked.reason
-        steering = node.app.node.policies.planning(CLUSTER, automatic=True)
+        steering = node.app.node.policies.planning(CLUSTER)
         assert (steering.loss_rule, steering.fence_required) == (LossRule.LOSSLESS, False)
 
 

@@ -14,7 +14,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.registry_items import (
     downtime_item,
-    maintenance_item,
     pool_item,
     registry_after,
     registry_of,
@@ -63,14 +62,12 @@ def test_downtime_holds_from_its_begin_until_before_its_end() -> None:
     assert told == [False, True, False]
 
 
-def test_topology_carries_downtimes_maintenances_and_rules() -> None:
-    maintenance = maintenance_item(Scope("c1"), NOW - HOUR, NOW + HOUR, ADA)
-    found = registry_of(down(Scope(instance=DB1)), maintenance, rule_item(DB1, PromotionRule.MUST_NOT))
+def test_topology_carries_downtimes_and_rules() -> None:
+    found = registry_of(down(Scope(instance=DB1)), rule_item(DB1, PromotionRule.MUST_NOT))
     servers = {key: Instance(key, cluster_id="c1", promotion_rule=PromotionRule.PREFER) for key in (DB1, DB2)}
     seen = found.over(TopologySnapshot(instances=servers), NOW).instances
     assert seen[DB1].downtime == Downtime("ada", "disk swap", NOW + HOUR)
     assert (seen[DB1].promotion_rule, seen[DB2].promotion_rule) == (PromotionRule.MUST_NOT, PromotionRule.PREFER)
-    assert seen[DB2].maintenance is not None
     assert seen[DB2].downtime is None
 
 

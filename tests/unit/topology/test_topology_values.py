@@ -34,7 +34,6 @@ from services.shared.topology.convert import (
 from services.shared.topology.instance import (
     Downtime,
     Instance,
-    Maintenance,
     PromotionRule,
     ReportedReplica,
     Rewind,
@@ -341,7 +340,6 @@ FULL = Instance(
     first_seen_time=NOW,
     tags=(Tag("owner", "shop"), Tag("bare")),
     pools=("reads",),
-    maintenance=Maintenance("me", "disk", NOW),
     suspicion=Suspicion(
         NOW,
         NOW,
@@ -374,7 +372,6 @@ UNREAD = Instance(
     mariadb_gtid_state=MariadbGtidState(),
     settings=ServerSettings(),
     replica_reports=(ReportedReplica(KEY),),
-    maintenance=Maintenance("", ""),
     suspicion=Suspicion(NOW, evidence=(Evidence(None, EvidenceKind.UNKNOWN, NOW),)),
     grey=GreyState(),
 )

@@ -107,7 +107,6 @@ class PutItem(LogCommand, frozen=True):
         begin_ms: None = now.
         end_ms: None = `duration_ms` after the start.
         duration_ms: None = the item has no end.
-        create_index: Log index that created the exclusive item to prolong; 0 = a new item.
         mask: What changes; unset = the whole item.
         expected_index: Log index that must have written the stored item, 0 = there must be none; unset = any.
     """
@@ -119,7 +118,6 @@ class PutItem(LogCommand, frozen=True):
     begin_ms: int | None = None
     end_ms: int | None = None
     duration_ms: int | None = None
-    create_index: int = 0
     mask: ItemMask | UnsetType = UNSET
     expected_index: int | UnsetType = UNSET
 
@@ -128,14 +126,12 @@ class RemoveItem(LogCommand, frozen=True):
     """Delete an item.
 
     Attributes:
-        create_index: Log index that must have created it; 0 = any.
         expected_index: As in `PutItem`.
     """
 
     origin: Origin
     kind: str
     key: str
-    create_index: int = 0
     expected_index: int | UnsetType = UNSET
 
 

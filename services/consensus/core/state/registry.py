@@ -24,7 +24,6 @@ from services.consensus.core.errors import (
     Downtimed,
     ItemChanged,
     ItemUnknown,
-    MaintenanceHeld,
     PolicyChanged,
     RecoveriesDisabled,
     RegistryFull,
@@ -57,14 +56,11 @@ class Item(Struct, frozen=True, dict=True):
         data: The encoded message, without the fields in `FROM_LOG`.
         begin_ms: Start, Unix milliseconds.
         end_ms: First millisecond after its end; None = it has no end.
-        create_index: Log index that created it; prolonging an exclusive item does not change it.
         log_index: Log index that wrote it.
         write_ms: The state machine's time at that entry (T4).
     """
 
-    FROM_LOG: ClassVar[frozenset[str]] = frozenset(
-        {"begin_time", "end_time", "expire_time", "maintenance_id", "written", "etag"}
-    )
+    FROM_LOG: ClassVar[frozenset[str]] = frozenset({"begin_time", "end_time", "expire_time", "written", "etag"})
     """Fields of the messages that are filled in from the other columns."""
 
     kind: str
@@ -72,7 +68,6 @@ class Item(Struct, frozen=True, dict=True):
     data: bytes
     begin_ms: int
     end_ms: int | None
-    create_index: int
     owner: str
     reason: str
     log_index: int
@@ -101,7 +96,6 @@ class Item(Struct, frozen=True, dict=True):
             "begin_time": milliseconds_to_time(self.begin_ms),
             "end_time": end,
             "expire_time": end,
-            "maintenance_id": self.create_index,
             "written": written,
             "etag": str(self.log_index),
         }
@@ -116,12 +110,12 @@ class Item(Struct, frozen=True, dict=True):
 
 
 def instance_key(instance: str) -> str:
-    """Return the key of a downtime, maintenance or policy of an instance, `host:port`."""
+    """Return the key of a downtime or policy of an instance, `host:port`."""
     return f"instance:{instance}"
 
 
 def cluster_key(cluster_id: str) -> str:
-    """Return the key of a downtime, maintenance or policy of a cluster."""
+    """Return the key of a downtime or policy of a cluster."""
     return f"cluster:{cluster_id}"
 
 
@@ -132,8 +126,6 @@ FLEET: Final = "fleet"
 Rule = Callable[[Item, Mapping[str, Item]], DomainError | None]
 """Returns why an item is refused, given the items of its kind by key; None = it is accepted."""
 
-EXCLUSIVE: Final = frozenset({"maintenance"})
-"""Kinds whose items only their holder can replace: `PutItem.create_index` has to name the current item."""
 MAX_DOWNTIME_MS: Final = 366 * 24 * 3_600 * 1_000
 """A year and a day: a downtime without a limit would be forgotten."""
 
@@ -327,10 +319,8 @@ class Registry:
         if command.expected_index not in (UNSET, held_index):
             return ItemChanged(command.kind, command.key, str(held_index))
         if isinstance(command, RemoveItem):
-            if held is not None and command.create_index not in (0, held.create_index):
-                return _held_by(held)
             return self.get(command.kind, command.key) or ItemUnknown(command.kind, command.key)
-        item = _written_item(index, now_ms, command, held)
+        item = _written_item(index, now_ms, command)
         if isinstance(item, Item) and command.mask is not UNSET:
             item = _updated_item(held, item, command.mask)
         return item if isinstance(item, DomainError) else self._refusal(item) or item
@@ -369,7 +359,7 @@ class Registry:
         return (*changes, put(REVISIONS, (POLICY, index)))
 
 
-def _written_item(index: int, now_ms: int, command: PutItem, held: Item | None) -> Item | DomainError:
+def _written_item(index: int, now_ms: int, command: PutItem) -> Item | DomainError:
     """Return the item that has only the fields of a command."""
     begin_ms = now_ms if command.begin_ms is None else command.begin_ms
     end_ms = command.end_ms
@@ -377,16 +367,8 @@ def _written_item(index: int, now_ms: int, command: PutItem, held: Item | None) 
         end_ms = begin_ms + command.duration_ms
     if end_ms is not None and end_ms <= max(begin_ms, now_ms):
         return Contradiction("end_time", "is not after the start, or has passed")
-    create_index = index
-    if command.kind in EXCLUSIVE:
-        if held is not None and held.create_index != command.create_index:
-            return _held_by(held)
-        if held is None and command.create_index:
-            return ItemUnknown(command.kind, str(command.create_index))
-        if held is not None:
-            begin_ms, create_index = held.begin_ms, held.create_index
     owner, reason = command.origin.owner, command.origin.reason
-    return Item(command.kind, command.key, command.data, begin_ms, end_ms, create_index, owner, reason, index, now_ms)
+    return Item(command.kind, command.key, command.data, begin_ms, end_ms, owner, reason, index, now_ms)
 
 
 def _updated_item(held: Item | None, written: Item, mask: ItemMask) -> Item | DomainError:
@@ -402,7 +384,3 @@ def _updated_item(held: Item | None, written: Item, mask: ItemMask) -> Item | Do
         )
     data = b"".join(data for _, data in sorted((kept | new).items()))
     return msgspec.structs.replace(written, data=data, end_ms=written.end_ms if mask.lifetime else held.end_ms)
-
-
-def _held_by(item: Item) -> MaintenanceHeld:
-    return MaintenanceHeld(item.key, item.create_index, item.owner, item.end_ms or 0)

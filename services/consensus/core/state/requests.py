@@ -20,7 +20,6 @@ from services.consensus.core.errors import (
     Contradiction,
     ItemChanged,
     ItemUnknown,
-    MaintenanceHeld,
     RegistryFull,
     RequestIdReused,
 )
@@ -41,7 +40,6 @@ _VALUES: Final[dict[str, Any]] = {
         Contradiction,
         ItemChanged,
         ItemUnknown,
-        MaintenanceHeld,
         RegistryFull,
     )
 }

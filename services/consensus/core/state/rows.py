@@ -81,7 +81,7 @@ SHAPES: Final[dict[str, TableShape]] = {
     REQUESTS: TableShape(("request_id",), ("fingerprint", "log_index", "stamp_ms", "result")),
     ITEMS: TableShape(
         ("kind", "item_key"),
-        ("data", "begin_ms", "end_ms", "create_index", "owner", "reason", "log_index", "write_ms"),
+        ("data", "begin_ms", "end_ms", "owner", "reason", "log_index", "write_ms"),
     ),
     REVISIONS: TableShape(("name",), ("log_index",)),
     GROUP_VERSIONS: TableShape(("id",), ("version", "log_index")),

@@ -1,4 +1,4 @@
-"""Commands for downtimes, maintenances, promotion rules, sites, tags, pools, names, keys of servers and settings."""
+"""Commands for downtimes, promotion rules, sites, tags, pools, names, keys of servers and settings."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ from services.ctl.commands.registry.requests import (
 from services.ctl.session import CommandSession, command
 
 downtime = typer.Typer(help="Suspend the automatic recovery of a server or a cluster.", no_args_is_help=True)
-maintenance = typer.Typer(help="Reserve a server or a cluster for exclusive work.", no_args_is_help=True)
 rule = typer.Typer(help="Prefer a replica as the new primary, or exclude it.", no_args_is_help=True)
 site = typer.Typer(help="Record in which data centre or availability zone a server is.", no_args_is_help=True)
 tag = typer.Typer(help="Tag servers. Tags do not affect recoveries.", no_args_is_help=True)
@@ -63,34 +62,6 @@ def end_downtime(subject: TargetArgument) -> None:
 @item_command(downtime, "list", pb.ListDowntimesRequest)
 def list_downtimes(subject: OnlyTargetArgument = "", fresh: FreshOption = False) -> None:
     """List downtimes, including future ones."""
-
-
-@item_command(maintenance, "begin", pb.BeginMaintenanceRequest)
-def begin_maintenance(
-    subject: TargetArgument,
-    reason: WhyOption,
-    duration: Annotated[
-        str, typer.Option("--for", metavar="DURATION", help="Longest duration, up to 30 days.")
-    ] = "10m",
-    maintenance_id: Annotated[
-        int, typer.Option("--prolong", metavar="ID", min=0, help="Extend this maintenance instead.")
-    ] = 0,
-    force: ForceOption = False,
-) -> None:
-    """Reserve a target for maintenance. Exit code 1 if it is already reserved."""
-
-
-@item_command(maintenance, "end", pb.EndMaintenanceRequest)
-def end_maintenance(
-    subject: TargetArgument,
-    maintenance_id: Annotated[int, typer.Option("--id", metavar="ID", min=0, help="Only this maintenance.")] = 0,
-) -> None:
-    """End the maintenance of a target. Exit code 3 if there is none."""
-
-
-@item_command(maintenance, "list", pb.ListMaintenancesRequest)
-def list_maintenances(subject: OnlyTargetArgument = "", fresh: FreshOption = False) -> None:
-    """List the targets that are in maintenance."""
 
 
 class RuleChoice(enum.StrEnum):

@@ -324,13 +324,6 @@ export const deleteServerKey = (name) =>
     run: (given) => call('RegistryService/DeleteServerKey', { ...given, owner: operator(), instance: name }),
   });
 
-export const endMaintenance = (name) =>
-  begin({
-    title: `End the maintenance of ${name}`,
-    verb: 'End it',
-    run: (given) => call('RegistryService/EndMaintenance', { ...given, owner: operator(), ...scopeOf(name) }),
-  });
-
 export const setMode = (name, mode) =>
   begin({
     title: `Set the policy of ${name} to ${mode}`,

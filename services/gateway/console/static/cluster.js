@@ -165,7 +165,6 @@ function role(name, server, cluster) {
 function details(server) {
   if (server.down) return server.down;
   if (server.downtime) return `downtime: ${server.downtime.reason || server.downtime.by}`;
-  if (server.maintenance) return `maintenance: ${server.maintenance.reason || server.maintenance.by}`;
   const [source] = server.sources ?? [];
   if (source?.stopped) return source.stopped;
   return [

@@ -108,7 +108,7 @@ export const isReplica = (server) => Boolean(server?.sources?.length);
 /** Return the state of a server: what its shape and colour show. */
 export function serverState(server, findings = []) {
   if (!server) return 'unknown';
-  if (server.maintenance || server.downtime) return 'paused';
+  if (server.downtime) return 'paused';
   if (server.down) return findings.some((each) => each.severity === 'critical' && !each.quiet) ? 'critical' : 'warning';
   const state = worst(findings);
   if (state !== 'good') return state;

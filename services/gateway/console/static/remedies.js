@@ -57,7 +57,6 @@ const commands = (cluster, failed) => [
   [`semi-sync ${SERVER} --(source|replica) (on|off)`, (name, side, value) => [`Switch semi-sync ${value} at ${name}`, () => actions.setSemiSync(name, side, value)]],
   onTarget(`downtime begin ${NAME}`, 'Begin a downtime of', actions.beginDowntime),
   onTarget(`downtime end ${NAME}`, 'End the downtime of', actions.endDowntime),
-  onTarget(`maintenance end ${NAME}`, 'End the maintenance of', actions.endMaintenance),
   onTarget(`policy set ${NAME} --mode (act|advise|observe)`, 'Change the policy of', actions.setMode),
   ['setting set recoveries (on|off)', (value) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)]],
   ['recoveries (?:show )?([0-9a-f-]{36})', (id) => ['The record', open('recovery', id)]],

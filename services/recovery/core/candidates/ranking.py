@@ -211,7 +211,7 @@ def _order(replica: Instance, field: Field) -> tuple[object, ...]:
         replica.data_center != field.failed.data_center,
         bool(errant) if errant is not None else True,
         replica.promotion_rule.value,
-        replica.downtime is not None or replica.maintenance is not None,
+        replica.downtime is not None,
         backlog(replica, field.failed.key),
         replica.key,
     )

@@ -1,7 +1,7 @@
 """The ordered list of gates between a finding and an automatic recovery. Pure.
 
 The first closed gate is reported, with what would open it: every action and every omission has a visible reason. A
-requested recovery bypasses the gates that protect from automatic mistakes (the switch, maintenance, downtime, too few
+requested recovery bypasses the gates that protect from automatic mistakes (the switch, a pause, downtime, too few
 observers, anti-flapping, the brake, a failed attempt), never those that prevent two writable servers (lease, policy, an
 open recovery). Consensus checks some of them again when the recovery is registered; its refusals are reported alike.
 """
@@ -19,8 +19,8 @@ from services.recovery.core.cluster.registry_gates import (
     Closed,
     GateContext,
     downtime,
-    maintenance,
     observers,
+    pause,
     policy,
     seen_by,
     switch,
@@ -110,7 +110,7 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("lease", _lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
     Gate("policy", policy, lambda _, context: f"act, by {context.policy.source_of('mode')}", lasting=True),
     Gate("switch", switch, "automatic recoveries are enabled"),
-    Gate("maintenance", maintenance, "it is not in maintenance", lasting=True),
+    Gate("pause", pause, "the cluster is not paused", lasting=True),
     Gate("downtime", downtime, "it is not in downtime", lasting=True),
     Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {code_for(finding.orchestrator_code)}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),

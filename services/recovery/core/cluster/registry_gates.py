@@ -1,4 +1,4 @@
-"""Gates that operators control: policy, the switch for all recoveries, downtime, observers, the brake. Pure.
+"""Gates that operators control: policy, the switch for all recoveries, pause, downtime, observers, the brake. Pure.
 
 - Observers: enough nodes, by policy, must see the same failure. Analysis reports what each node sees, and when the
   others have had time to respond. A single node, or one of two, needs no other observer unless a policy says so.
@@ -21,6 +21,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
+from services.recovery.core.model.member import Pause
 from services.recovery.core.model.recovery import AUTOMATIC, Record
 from services.recovery.core.model.step import RecoveryState
 from services.shared.registry.items import Registry, Scope, author, end_of
@@ -122,6 +123,7 @@ class GateContext:
         keeps_primary: The cluster still has its primary, so no server is promoted.
         conditions_changed: A replica, or the policy, has changed since the last attempt failed.
         promotion_in_doubt: The server that the last attempt may have promoted, as text; empty = none.
+        pause: The pause of the cluster; None = it has none, or it has expired.
     """
 
     leadership: ConsensusLeader
@@ -138,6 +140,7 @@ class GateContext:
     keeps_primary: bool = False
     conditions_changed: bool = False
     promotion_in_doubt: str = ""
+    pause: Pause | None = None
 
     def open_record(self, cluster_id: str) -> Record | None:
         return next(
@@ -205,20 +208,14 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def maintenance(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed while the instance or its cluster is in maintenance by another owner."""
-    item = context.registry.maintenance_of(finding.cluster_id, finding.instance, context.now)
-    if item is None:
+def pause(finding: Finding, context: GateContext) -> Closed | None:
+    paused = context.pause
+    if paused is None:
         return None
-    reason = f"{Scope.of(item)} is in maintenance until {moment(end_of(item))}, by {author(item.written)}"
-    return Closed(BlockerKind.MAINTENANCE, reason, end_of_maintenance(item), end_of(item), item.written.owner)
-
-
-def end_of_maintenance(item: pb.Maintenance) -> str:
-    """Return how to end a maintenance; `primacy recover` cannot help, because the instance is not analysed."""
-    return (
-        f"`primacy maintenance end {_name(Scope.of(item))}`, or wait until it ends; `primacy failover` needs no finding"
-    )
+    until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
+    reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"
+    unblocks = f"`primacy resume {finding.cluster_alias or finding.cluster_id}`; {BY_HAND}"
+    return Closed(BlockerKind.PAUSED, reason, unblocks, paused.end_time, paused.owner)
 
 
 def downtime(finding: Finding, context: GateContext) -> Closed | None:

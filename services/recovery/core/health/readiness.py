@@ -39,7 +39,7 @@ _NOT_PUBLISHED: Final = not_ready(
 )
 _EXPECTED_BLOCKERS: Final = frozenset({
     BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN,  # Part of every recovery.
-    BlockerKind.DOWNTIME, BlockerKind.MAINTENANCE, BlockerKind.POLICY,  # Decisions of an operator.
+    BlockerKind.DOWNTIME, BlockerKind.PAUSED, BlockerKind.POLICY,  # Decisions of an operator.
 })  # fmt: skip
 
 
@@ -110,7 +110,7 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
     """Yield the replicas that work now and would not after a failover; other conditions report the rest."""
     reasons = {candidate.instance: candidate.reason for candidate in failover.candidates}
     for replica in members:
-        is_excused = replica.downtime or replica.maintenance or replica.reading.has_failed
+        is_excused = replica.downtime or replica.reading.has_failed
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
             evidence = f"a failover to {failover.chosen} would leave {replica.key} without a source: {why}"
@@ -159,8 +159,6 @@ def _acceptance(primary: Instance | None, policy: Policy) -> str:
     """Return how an operator has excluded a primary from automatic failovers; empty if none has."""
     if policy.mode is not Mode.ACT:
         return f"the mode is {policy.mode.value}"
-    if primary is not None and primary.maintenance is not None:
-        return f"maintenance by {primary.maintenance.owner}"
     if primary is not None and primary.downtime is not None:
         return f"downtime by {primary.downtime.owner}"
     return ""

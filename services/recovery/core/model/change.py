@@ -163,16 +163,3 @@ class ChangeRefused(DomainError):
 
     def __str__(self) -> str:
         return self.reason
-
-
-@dataclass
-class InMaintenance(DomainError):
-    """The instance is in maintenance by another owner."""
-
-    instance: str
-    owner: str
-    reason: str
-
-    def __str__(self) -> str:
-        why = f" ({self.reason})" if self.reason else ""
-        return f"{self.instance} is in maintenance by {self.owner}{why}; ask them, or end it: primacy maintenance end"

@@ -77,7 +77,6 @@ class BlockerKind(enum.Enum):
     LAST_ATTEMPT_FAILED = "last_attempt_failed"
     RECOVERIES_DISABLED = "recoveries_disabled"
     BRAKE = "brake"
-    MAINTENANCE = "maintenance"
     PAUSED = "paused"
     OBSERVERS = "observers"
     DETECTION_HOOK = "detection_hook"

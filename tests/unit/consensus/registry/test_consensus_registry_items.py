@@ -7,7 +7,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from msgspec.structs import replace
 from primacy.consensus.v1 import registry_pb2 as pb
 
-from services.consensus.core.errors import AliasTaken, Contradiction, ItemUnknown, MaintenanceHeld
+from services.consensus.core.errors import AliasTaken, Contradiction, ItemUnknown
 from services.consensus.core.state.commands import Command, EndDue, PublishPrimary, PutItem
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.machine import Machine, Mark
@@ -16,14 +16,12 @@ from services.consensus.core.state.rows import ITEMS
 from tests.support.machine_script import GRANT, Script, origin
 from tests.support.registry_commands import (
     begin_downtime,
-    begin_maintenance,
     delete_cluster_name,
     delete_pool,
     delete_promotion_rule,
     delete_setting,
     delete_tag,
     end_downtime,
-    end_maintenance,
     endpoint,
     set_cluster_name,
     set_pool,
@@ -48,17 +46,12 @@ def downtime(
     return begin_downtime(origin(request_id), DB1, begin_ms, end_ms, duration_ms)
 
 
-def maintenance(request_id: str = "q1", *, maintenance_id: int = 0) -> PutItem:
-    return begin_maintenance(origin(request_id), DB1, 500, maintenance_id)
-
-
 @pytest.mark.parametrize(
     ("command", "begin_ms", "end_ms"),
     [
         pytest.param(downtime(), NOW_MS, NOW_MS + 500, id="downtime-from-now"),
         pytest.param(downtime(begin_ms=NOW_MS + 9), NOW_MS + 9, NOW_MS + 509, id="downtime-from-then"),
         pytest.param(downtime(end_ms=NOW_MS + 7), NOW_MS, NOW_MS + 7, id="downtime-until-then"),
-        pytest.param(maintenance(), NOW_MS, NOW_MS + 500, id="maintenance"),
         pytest.param(set_promotion_rule(origin("q1"), "db1:3306", "prefer", 60), NOW_MS, NOW_MS + 60, id="rule"),
         pytest.param(set_tag(origin("q1"), "db1:3306", "rack"), NOW_MS, None, id="tag-without-end"),
     ],
@@ -68,16 +61,15 @@ def test_item_has_its_author_its_place_in_the_log_and_its_times(
 ) -> None:
     item = script.apply(command, stamp_ms=NOW_MS)
     place = (command.kind, command.key, command.data)
-    assert item == Item(*place, begin_ms, end_ms, 1, "ops", "because", 1, NOW_MS)
+    assert item == Item(*place, begin_ms, end_ms, "ops", "because", 1, NOW_MS)
 
 
 def test_message_has_what_the_log_adds(script: Script) -> None:
-    held = script.apply(maintenance(), stamp_ms=NOW_MS)
+    held = script.apply(begin_downtime(origin("q1"), DB1, None, None, 500), stamp_ms=NOW_MS)
     assert isinstance(held, Item)
     written = pb.Written(owner="ops", reason="because", log_index=1, write_time=Timestamp(seconds=1_000))
-    assert held.message.maintenance == pb.Maintenance(
+    assert held.message.downtime == pb.Downtime(
         instance=endpoint("db1:3306"),
-        maintenance_id=1,
         begin_time=Timestamp(seconds=1_000),
         end_time=Timestamp(seconds=1_000, nanos=500_000_000),
         written=written,
@@ -93,7 +85,6 @@ def test_message_has_what_the_log_adds(script: Script) -> None:
     ("begin", "end"),
     [
         pytest.param(downtime(), end_downtime(origin("q2"), DB1), id="downtime"),
-        pytest.param(maintenance(), end_maintenance(origin("q2"), DB1, 0), id="maintenance"),
         pytest.param(
             set_promotion_rule(origin("q1"), "db1:3306", "prefer", None),
             delete_promotion_rule(origin("q2"), "db1:3306"),
@@ -169,37 +160,6 @@ def test_one_entry_ends_a_bounded_number_of_items(script: Script) -> None:
     assert len(script.machine.registry.all("pool")) == 0
 
 
-def test_maintenance_is_held_by_one_at_a_time(script: Script) -> None:
-    held = script.apply(maintenance("q1"), stamp_ms=NOW_MS)
-    assert isinstance(held, Item)
-    refusal = MaintenanceHeld(DB1, held.create_index, "ops", NOW_MS + 500)
-    assert script.apply(maintenance("q2"), stamp_ms=NOW_MS) == refusal
-    assert script.apply(end_maintenance(origin("q3"), DB1, 99), stamp_ms=NOW_MS) == refusal
-    prolonged = script.apply(maintenance("q4", maintenance_id=held.create_index), stamp_ms=NOW_MS + 100)
-    assert isinstance(prolonged, Item)
-    assert (prolonged.create_index, prolonged.begin_ms) == (held.create_index, held.begin_ms)
-    assert prolonged.end_ms == NOW_MS + 600
-
-
-def test_maintenance_that_ended_is_free_and_cannot_be_prolonged(script: Script) -> None:
-    held = script.apply(maintenance("q1"), stamp_ms=NOW_MS)
-    assert isinstance(held, Item)
-    late = script.apply(maintenance("q2", maintenance_id=held.create_index), stamp_ms=NOW_MS + 500)
-    assert late == ItemUnknown("maintenance", str(held.create_index))
-    assert isinstance(script.apply(maintenance("q3"), stamp_ms=NOW_MS + 500), Item)
-
-
-def test_maintenance_that_ended_is_free_though_its_row_has_yet_to_go(script: Script) -> None:
-    for number in range(MAX_ENDED):
-        scope = f"instance:db{number}:1"
-        script.apply(begin_downtime(origin(f"d{number}"), scope, None, None, 500), stamp_ms=NOW_MS)
-    held = script.apply(maintenance("q1"), stamp_ms=NOW_MS)
-    taken = script.apply(maintenance("q2"), stamp_ms=NOW_MS + 500)
-    assert isinstance(held, Item)
-    assert isinstance(taken, Item)
-    assert taken.create_index > held.create_index
-
-
 def test_alias_belongs_to_one_cluster_at_a_time(script: Script) -> None:
     script.apply(set_cluster_name(origin("q1"), "c1", "shop", ""))
     assert script.apply(set_cluster_name(origin("q2"), "c2", "shop", "")) == AliasTaken("shop", "c1")
@@ -225,7 +185,7 @@ def test_kind_of_a_newer_version_is_kept_but_not_sent(script: Script) -> None:
 
 
 def test_full_registry_takes_changes_but_nothing_new() -> None:
-    rows = [("pool", f"p{number}", b"", 1, None, 1, "ops", "", 1, 1) for number in range(MAX_ITEMS)]
+    rows = [("pool", f"p{number}", b"", 1, None, "ops", "", 1, 1) for number in range(MAX_ITEMS)]
     full = Script(Machine(Mark(), {ITEMS: rows}))
     assert "limit" in str(full.apply(set_pool(origin("q1"), "new")))
     assert isinstance(full.apply(set_pool(origin("q2"), "p1", ["a:1"])), Item)

@@ -40,9 +40,9 @@ def test_every_kind_has_three_methods_and_a_message() -> None:
     [
         ("downtime", pb.BeginDowntimeRequest(instance=DB1, **ORIGIN), pb.EndDowntimeRequest, "instance:db1:3306"),
         (
-            "maintenance",
-            pb.BeginMaintenanceRequest(cluster_id=CLUSTER.upper(), **ORIGIN),
-            pb.EndMaintenanceRequest,
+            "downtime",
+            pb.BeginDowntimeRequest(cluster_id=CLUSTER.upper(), **ORIGIN),
+            pb.EndDowntimeRequest,
             f"cluster:{CLUSTER}",
         ),
         (

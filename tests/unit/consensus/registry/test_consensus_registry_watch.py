@@ -64,7 +64,7 @@ def test_watcher_that_looks_rarely_misses_nothing() -> None:
 
 
 def test_one_change_among_many_items_is_found_without_looking_at_all() -> None:
-    rows = [("tag", f"db{number}:3306 a", b"", 1, None, 1, "owner", "", 1, 1) for number in range(20_000)]
+    rows = [("tag", f"db{number}:3306 a", b"", 1, None, "owner", "", 1, 1) for number in range(20_000)]
     script, told = Script(Machine(Mark(), {ITEMS: rows})), RegistryCursor()
     began = time.perf_counter()
     told.differences(script.machine.registry)
