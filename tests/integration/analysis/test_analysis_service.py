@@ -195,7 +195,7 @@ async def test_an_explanation_names_what_keeps_a_finding_from_recovery(
     hidden = replace(a_primary(answers=False), downtime=Downtime("ops", "a new disk", utc_now() + timedelta(hours=1)))
     discovery.snapshot = a_topology(hidden, a_replica(1, State.FAILING))
     await until_serving(analysis)
-    await until_listed(analysis, "db0")
+    await until_listed(analysis, "DeadMaster")
     response = await analysis.stub.Explain(pb.ExplainRequest(instance="db0:3306"))
     (explanation,) = response.explanations
     assert [rule.kind for rule in explanation.rules if rule.decides] == [pb.FINDING_KIND_DEAD_PRIMARY]
