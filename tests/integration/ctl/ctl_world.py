@@ -99,9 +99,10 @@ async def _serving(node: FakeNode, service: Service) -> AsyncIterator[None]:
 
 
 async def _serve_health(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    await reader.readuntil(b"\r\n\r\n")
-    writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
-    writer.close()
+    # A client that has timed out leaves without a request.
+    with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
 
 
 def _discovery(node: FakeNode, server: GrpcServer) -> None:
