@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,12 @@ pytestmark = pytest.mark.timeout(600)
 
 WITHIN_S = 90
 SERVICES = (Service.DISCOVERY, Service.ANALYSIS, Service.RECOVERY, Service.CONSENSUS)
+STREAMS = {
+    Service.DISCOVERY: "/primacy.discovery.v1.DiscoveryService/WatchTopology",
+    Service.ANALYSIS: "/primacy.analysis.v1.AnalysisService/WatchFindings",
+    Service.RECOVERY: "/primacy.recovery.v1.HealthService/WatchHealth",
+    Service.CONSENSUS: "/primacy.consensus.v1.GroupService/WatchLeader",
+}
 
 
 @pytest.fixture
@@ -63,6 +70,25 @@ async def becomes(expected: str, nodes: list[Host], certificate: Certificate, to
     await eventually(holds, within=WITHIN_S)
 
 
+async def open_stream(stack: AsyncExitStack, host: Host, service: Service, certificate: Certificate) -> Any:
+    """Return a stream that has delivered its first message."""
+    channel = await stack.enter_async_context(channel_of(certificate, host.address.endpoint(service)))
+    watch: Any = channel.unary_stream(STREAMS[service])
+    stream = watch(b"", timeout=WITHIN_S)
+    await stream.read()
+    return stream
+
+
+async def reason_of_end(stream: Any) -> str:
+    """Read a stream to its end, and return the reason of its error."""
+    try:
+        while await stream.read() is not grpc.aio.EOF:  # type: ignore[attr-defined]  # Missing in the stubs.
+            pass
+    except grpc.aio.AioRpcError as error:
+        return parse_error(error).reason
+    return "OK"
+
+
 async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts: Hosts, tmp_path: Path) -> None:
     first, second, third = nodes = [hosts.new(name) for name in ("db-a", "db-b", "db-c")]
     for host, token in zip((second, third), await first.init(), strict=True):
@@ -72,6 +98,17 @@ async def test_one_command_applies_on_all_nodes_also_on_one_that_was_down(hosts:
     await becomes("OK", nodes, ann, token)
     assert (await first.json("token", "list"))["bearer_tokens"][0]["digest"] == ""
     assert re.search(r"ann +admin +\w{12} +valid until .* db-a", (await first.run("certs", "list")).out)
+
+    eve = await first.login(tmp_path / "eve", "eve")
+    await becomes("OK", nodes, eve)
+    async with AsyncExitStack() as stack:
+        streams = [await open_stream(stack, node, service, eve) for node in nodes for service in SERVICES]
+        await third.json("certs", "revoke", "eve")
+        assert {await reason_of_end(stream) for stream in streams} == {"CERTIFICATE_REFUSED"}
+    await becomes("CERTIFICATE_REFUSED", nodes, eve)
+    for node in nodes:
+        port = node.address.base_port + Service.GATEWAY.value
+        assert (await fetch(port, "/leader", tls=client_tls(eve))).status == 401
 
     third.kill()
     await eventually(partial(second.json, "certs", "revoke", "ann"), within=WITHIN_S)
