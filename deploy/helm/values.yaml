@@ -7,6 +7,9 @@ imagePullSecrets: []
 # 3 or 5. It cannot be changed after the installation.
 nodes: 3
 
+# Pod -> member id, for each pod that was added to the group again after it lost its volume.
+memberIds: {}
+
 # Required: a Secret with ca.pem, POD.pem and POD.key for each pod, and the files that `config` names.
 secretName: ""
 

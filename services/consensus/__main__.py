@@ -6,11 +6,9 @@ import asyncio
 import contextlib
 import logging
 import os
-import secrets
 import sys
 import threading
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 from typing import NoReturn
 
 from services.consensus.core.raft.model import InvariantViolated
@@ -27,7 +25,6 @@ from services.consensus.ports import (
 )
 from services.consensus.settings import ConsensusSettings
 from services.consensus.store.loading import StoreIdentity
-from services.consensus.store.rescue import StoreReplacement, renew_store
 from services.consensus.store.store import StoreOptions, open_store
 from services.consensus.store_health import StoreStatistics
 from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
@@ -50,47 +47,25 @@ def main(internal: Mapping[str, object] | None = None) -> None:
         store.close()
         return
     try:
-        while (why := asyncio.run(_serve(settings, store, stored, statistics))) is not None:
-            with _store_errors():
-                _replace_store(settings, stored, why)
-            store, stored = _open(settings, statistics)
+        asyncio.run(_serve(settings, store, stored, statistics))
     except InvariantViolated as violation:
         _refuse(EXIT_HALTED, f"the store violates invariant {violation}")
 
 
 def _open(settings: ConsensusSettings, statistics: StoreStatistics) -> tuple[Store, StoredState]:
     identity = StoreIdentity(settings.group_id, settings.member.member_id, settings.group_name)
-    with _store_errors():
-        store = open_store(
-            settings.store_of(Service.CONSENSUS), identity, replace(_options(settings), statistics=statistics)
-        )
-        return store, store.load()
-
-
-def _options(settings: ConsensusSettings) -> StoreOptions:
-    return StoreOptions(
+    options = StoreOptions(
         bootstrap=settings.configuration(),
         allow_volatile=settings.allow_volatile_store,
         acknowledged_file=settings.acknowledged_file,
         timeout_s=settings.store_stall.total_seconds() / 2,
         ballast=settings.store_ballast,
         room=settings.store_room,
+        statistics=statistics,
     )
-
-
-def _replace_store(settings: ConsensusSettings, stored: StoredState, why: str) -> None:
-    """Replace a store that cannot be trusted with an empty one under a new member id."""
-    identity = StoreIdentity(stored.group_id, settings.member.member_id, settings.group_name)
-    replacement = StoreReplacement(stored.member_id, stored.incarnation, secrets.randbits(48) or 1, why)
-    kept = renew_store(settings.store_of(Service.CONSENSUS), identity, _options(settings), replacement)
-    log.warning("consensus.store_replaced", extra={"member": replacement.member_id, "kept": str(kept or "")})
-
-
-@contextlib.contextmanager
-def _store_errors() -> Iterator[None]:
-    """Exit with a one-line message when the store cannot be used."""
     try:
-        yield
+        store = open_store(settings.store_of(Service.CONSENSUS), identity, options)
+        return store, store.load()
     except StoreRefused as error:
         _refuse(EXIT_CONFIG, str(error))
     except StoreLost as error:
@@ -109,10 +84,8 @@ def _log_stored_state(settings: ConsensusSettings, stored: StoredState) -> None:
         log.info("consensus.audit", extra={"time_ms": record.time_ms, "action": record.action, "detail": record.detail})
 
 
-async def _serve(
-    settings: ConsensusSettings, store: Store, stored: StoredState, statistics: StoreStatistics
-) -> str | None:
-    """Serve until asked to stop; return why the member must restart with an empty store, or None."""
+async def _serve(settings: ConsensusSettings, store: Store, stored: StoredState, statistics: StoreStatistics) -> None:
+    """Serve until asked to stop."""
     stopped = stop_signal()
     _log_stored_state(settings, stored)
     try:
@@ -129,30 +102,26 @@ async def _serve(
         _refuse(EXIT_CONFIG, f"cannot serve metrics on {settings.metrics_listen}: {error.strerror or error}")
     log.info("consensus.serving", extra={"port": port, "raft_port": raft_port, "member": node.app.identity.member_id})
     waiting = asyncio.ensure_future(stopped.wait())
-    await asyncio.wait((waiting, node.halted, node.replaces_store), return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.wait((waiting, node.halted), return_when=asyncio.FIRST_COMPLETED)
     if node.halted.done():
         exit_code, why = node.halted.result()
         log.critical("consensus.halted", extra={"problem": why})
         # The process has stopped responding, and a failed store must not be written to again.
         logging.shutdown()
         os._exit(exit_code)
-    store_replacement = None if stopped.is_set() else node.replaces_store.result()
-    with _exit_on_timeout(STOP_S, exit_code=0 if store_replacement is None else EXIT_STORE_LOST):
+    with _exit_on_timeout(STOP_S):
         await node.stop()
-    if store_replacement is not None:
-        return store_replacement
     log.info("consensus.stopped")
-    return None
 
 
 @contextlib.contextmanager
-def _exit_on_timeout(within_s: float, exit_code: int) -> Iterator[None]:
+def _exit_on_timeout(within_s: float) -> Iterator[None]:
     """End the process if the block takes too long, as on a hanging disk; all that was acknowledged is on disk."""
 
     def end() -> None:
         log.warning("consensus.stop_timed_out")
         logging.shutdown()
-        os._exit(exit_code)
+        os._exit(0)
 
     timer = threading.Timer(within_s, end)
     timer.daemon = True

@@ -31,10 +31,9 @@ from services.consensus.background_tasks import BackgroundTasks
 from services.consensus.core.raft.status import Unreached
 from services.consensus.core.raft.transfer import TransferPolicy
 from services.consensus.core.state.group import PeerInfo
-from services.consensus.group_changes import GroupAdministration, GroupChanges
+from services.consensus.group_changes import GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.member_loop import MemberLoop
-from services.consensus.member_rejoin import Rejoin
 from services.consensus.member_trust import MemberTrust
 from services.consensus.server import DOMAIN, ERRORS, FORWARDED_SERVICES, SERVICES
 from services.consensus.settings import ConsensusSettings, nanoseconds
@@ -70,7 +69,6 @@ class ConsensusPorts:
     read_index: Callable[[float], Awaitable[int]]
     unreached: Callable[[], Mapping[int, Unreached]]
     peer_infos: Callable[[], Mapping[int, PeerInfo]]
-    rejoin: Rejoin
     open_channel: OpenChannel
     trust: MemberTrust | None = None
 
@@ -105,10 +103,7 @@ def assemble(settings: ConsensusSettings, ports: ConsensusPorts) -> ConsensusSer
         read_index=ports.read_index,
         unreached=ports.unreached,
     )
-    changes = GroupChanges(app, drain_s=drain_s)
-    administration = GroupAdministration(
-        app, changes, lambda: {member_id: peer.version for member_id, peer in ports.peer_infos().items()}
-    )
+    changes = GroupChanges(app, ports.peer_infos, drain_s=drain_s)
     holders = LeaseHolders(app, ttl_s=settings.session_ttl.total_seconds())
     readiness = Readiness(nanoseconds(settings.readiness_grace), boottime_ns())
     background = BackgroundTasks(
@@ -123,7 +118,7 @@ def assemble(settings: ConsensusSettings, ports: ConsensusPorts) -> ConsensusSer
         version_stable_ns=nanoseconds(settings.version_stable),
     )
     audit, servers = AuditServicer(app), KnownServers(settings.discovery_endpoint, ports.open_channel)
-    group = GroupServicer(app, changes, administration, ports.rejoin, settings.configuration())
+    group = GroupServicer(app, changes, settings.configuration())
     trust = ports.trust or MemberTrust(settings, ports.loop)
 
     def add_forwarded_servicers(server: grpc.aio.Server) -> None:

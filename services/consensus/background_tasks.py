@@ -14,13 +14,7 @@ from typing import Final
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.transfer import TransferPolicy
 from services.consensus.core.state.commands import EndDue, RaiseGroupVersion
-from services.consensus.core.state.group import (
-    GroupFacts,
-    PeerInfo,
-    newest_common_version,
-    removes_leader,
-    wanted_changes,
-)
+from services.consensus.core.state.group import PeerInfo, newest_common_version, wanted_changes
 from services.consensus.core.state.machine import relies_on_time
 from services.consensus.group_changes import GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
@@ -119,13 +113,8 @@ class BackgroundTasks:
         if not self._app.leads:
             return
         peer_infos = self._peer_infos()
-        known = GroupFacts(
-            self._loop.view.configuration,
-            {member_id: known.incarnation for member_id, known in peer_infos.items()},
-            self._loop.machine.replacements.open(),
-            self._auto_promote,
-        )
-        for change in wanted_changes(known):
+        incarnations = {member_id: peer.incarnation for member_id, peer in peer_infos.items()}
+        for change in wanted_changes(self._loop.view.configuration, incarnations, auto_promote=self._auto_promote):
             if self._loop.judge_change(change) is None:
                 await self._loop.change_members(change, self._app.commit_s)
                 return
@@ -148,5 +137,3 @@ class BackgroundTasks:
         if handover is not None:
             log.info("consensus.transfer_started", extra={"reason": handover.reason.value, "member": handover.target})
             await self._changes.transfer(handover.target)
-        elif self._app.leads and removes_leader(machine.replacements.open(), self._app.member()):
-            await self._changes.transfer()

@@ -19,13 +19,8 @@ from services.consensus.core.raft.model import NO_MEMBER, Configuration, MemberK
 from services.consensus.core.raft.outputs import ChangeBlocker, TransferOutcome
 from services.consensus.core.raft.status import configuration_warnings
 from services.consensus.core.raft.transfer import transfer_targets
-from services.consensus.core.state.commands import BeginReplacement, CancelReplacement, RaiseGroupVersion
-from services.consensus.core.state.group import (
-    MemberReplacement,
-    ReplacementState,
-    encode_member,
-    newest_common_version,
-)
+from services.consensus.core.state.commands import RaiseGroupVersion
+from services.consensus.core.state.group import PeerInfo, newest_common_version
 from services.consensus.pending import MemberChangeRefused, NotLeading
 from services.shared.runtime.errors import NoLeader
 
@@ -55,11 +50,17 @@ class TransferTarget:
 
 
 class GroupChanges:
-    """Membership changes and leadership transfers, on the leader."""
+    """Membership changes, leadership transfers and changes of the group version, on the leader."""
 
-    def __init__(self, app: ConsensusApp, *, drain_s: float) -> None:
-        """Set the longest wait for lease holders before a transfer."""
+    def __init__(self, app: ConsensusApp, peer_infos: Callable[[], Mapping[int, PeerInfo]], *, drain_s: float) -> None:
+        """Create the use cases.
+
+        Args:
+            peer_infos: Returns what each member reported in its newest handshake, this one included, by id.
+            drain_s: Longest wait for lease holders before a transfer.
+        """
         self._app = app
+        self._peer_infos = peer_infos
         self._drain_s = drain_s
 
     async def add(self, member: RaftMember, *, force: bool, validate_only: bool) -> GroupChange:
@@ -138,6 +139,19 @@ class GroupChanges:
         view = loop.view
         return TransferTarget(view.configuration.find(view.leadership.leader or result.leader), view.leadership.term)
 
+    async def raise_version(self, version: int, *, validate_only: bool) -> int:
+        """Activate a newer group version, 0 = the newest that every voter supports, or raise `VersionNotSupported`."""
+        self._app.require_leader()
+        present = self._app.loop.machine.group.version
+        supported = {member_id: peer.version for member_id, peer in self._peer_infos().items()}
+        newest = newest_common_version(self._app.loop.view.configuration, supported)
+        wanted = version or max(newest, present)
+        if wanted < present or wanted > max(newest, present):
+            raise VersionNotSupported(wanted, newest=newest, present=present)
+        if validate_only or wanted == present:
+            return wanted
+        return await self._app.ask(int, RaiseGroupVersion(wanted))
+
     def _successor(self, target: int) -> int:
         """Return the member that a transfer would select now."""
         status, now = self._app.loop.status(), self._app.loop.read_clock()
@@ -200,41 +214,3 @@ def _same_place(known: RaftMember, asked: RaftMember) -> bool:
         asked.raft_endpoint,
         asked.api_endpoint,
     )
-
-
-class GroupAdministration:
-    """The use cases of the leader for the group version and replacements of members."""
-
-    def __init__(self, app: ConsensusApp, changes: GroupChanges, spoken: Callable[[], Mapping[int, int]]) -> None:
-        """Create the use cases; `spoken` returns the newest group version of each member, this one included."""
-        self._app = app
-        self._changes = changes
-        self._spoken = spoken
-
-    async def raise_version(self, version: int, *, validate_only: bool) -> int:
-        """Activate a newer group version, 0 = the newest that every voter supports, or raise `VersionNotSupported`."""
-        self._app.require_leader()
-        present = self._app.loop.machine.group.version
-        newest = newest_common_version(self._app.loop.view.configuration, self._spoken())
-        wanted = version or max(newest, present)
-        if wanted < present or wanted > max(newest, present):
-            raise VersionNotSupported(wanted, newest=newest, present=present)
-        if validate_only or wanted == present:
-            return wanted
-        return await self._app.ask(int, RaiseGroupVersion(wanted))
-
-    async def replace_member(
-        self, request_id: str, old_member_id: int, new: RaftMember, *, validate_only: bool
-    ) -> MemberReplacement:
-        """Start the replacement of a member; whichever member leads continues it (M4)."""
-        known = self._app.loop.machine.replacements.get(request_id)
-        if known is None or validate_only:
-            self._changes.member(old_member_id)
-            await self._changes.add(new, force=False, validate_only=True)
-        if validate_only:
-            return MemberReplacement(request_id, old_member_id, new, ReplacementState.ADD, log_index=0, begin_index=0)
-        return await self._app.ask(MemberReplacement, BeginReplacement(request_id, old_member_id, encode_member(new)))
-
-    async def cancel_replacement(self, replacement_id: str) -> MemberReplacement:
-        """Cancel a replacement; possible until the old member is removed."""
-        return await self._app.ask(MemberReplacement, CancelReplacement(replacement_id))

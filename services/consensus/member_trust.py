@@ -54,7 +54,7 @@ class MemberTrust:
 
     @property
     def member_ids(self) -> frozenset[int]:
-        """The members whose signers count: from the entry that adds one, until the one that removes it is applied."""
+        """The members with an accepted signer: from the entry that adds one until its removal is applied."""
         return frozenset((*self._loop.view.configuration.ids, *self._loop.machine.mark.configuration.ids))
 
     def own_signer(self, member_id: int) -> registry_pb2.NodeSigner | None:

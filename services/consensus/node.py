@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,7 +18,6 @@ from services.consensus.core.raft.model import BootState
 from services.consensus.core.state.group import FIRST_GROUP_VERSION, PeerInfo
 from services.consensus.core.state.machine import Machine
 from services.consensus.member_loop import EXIT_HALTED, MemberLoop
-from services.consensus.member_rejoin import Rejoin, RemoteGroup
 from services.consensus.member_trust import MemberTrust
 from services.consensus.ports import Report, Store, StoredState, TraceObserver
 from services.consensus.server import DOMAIN, ERRORS, ApiServer
@@ -63,13 +61,8 @@ class Node:
 
         Attributes:
             halted: Exit code and message, when the member must stop at once (C4).
-            replaces_store: Set to the reason when the store must be replaced by an empty one under a new id.
         """
         self.halted: asyncio.Future[tuple[int, str]] = asyncio.get_running_loop().create_future()
-        self.replaces_store: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        listed, described = settings.configuration(), settings.member.described()
-        if stored.listed_id:
-            settings = settings.rejoined(stored.member_id)
         self._settings = settings
         self._store = store
         self._statistics = statistics
@@ -131,15 +124,6 @@ class Node:
             trust=self._trust.of_peers,
         )
         forwarder = self._transport.forwarder
-        self._rejoin = Rejoin(
-            self.loop,
-            RemoteGroup(settings),
-            replace(described, member_id=member.member_id),
-            listed,
-            self._replace_store,
-            store_replaced=bool(stored.listed_id),
-            signs=self._trust.own_signer(member.member_id) is not None,
-        )
         ports = ConsensusPorts(
             loop=self.loop,
             identity=MemberIdentity(member.member_id, member.name, stored.server_uuid),
@@ -147,7 +131,6 @@ class Node:
             read_index=forwarder.read_index,
             unreached=self._transport.peers.unreached,
             peer_infos=self._peer_infos,
-            rejoin=self._rejoin,
             open_channel=partial(open_channel, settings=settings),
             trust=self._trust,
         )
@@ -179,7 +162,7 @@ class Node:
         self.loop.start(self._writer, self._transport)
         await self._transport.start()
         await self._api.start()
-        parts = [self._transport.run(), self._api.keep_health(), self._service.run(), self._rejoin.run()]
+        parts = [self._transport.run(), self._api.keep_health(), self._service.run()]
         parts += [self._trust.follow_log(), self._trust.follow_leader(self.app)]
         if self._metrics is not None:
             parts.append(self._metrics.run(self.app, self._service.holders, self._statistics))
@@ -238,10 +221,6 @@ class Node:
     def _halt(self, exit_code: int, why: str) -> None:
         if not self.halted.done():
             self.halted.set_result((exit_code, why))
-
-    def _replace_store(self, why: str) -> None:
-        if not self.replaces_store.done():
-            self.replaces_store.set_result(why)
 
     def _adopt_group(self, group_id: str) -> None:
         self._group_id = group_id

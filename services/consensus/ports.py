@@ -44,7 +44,7 @@ class StoreLost(StoreError):
 
 @dataclass(frozen=True, slots=True)
 class StoreAuditEntry:
-    """An administrative change (`recover` or `rejoin`) of a store, at Unix milliseconds; `detail` is a JSON object."""
+    """An administrative change (`recover`) of a store, at Unix milliseconds; `detail` is a JSON object."""
 
     time_ms: int
     action: str
@@ -68,8 +68,6 @@ class StoredState:
         group_id: Identity of the group; empty = the member joins a group and does not know it yet.
         server_uuid: `server_uuid` of the MySQL server that holds the store; empty = SQLite.
         audit: Administrative changes of the store, oldest first.
-        member_id: Member that the store belongs to; 0 = the one in the settings.
-        listed_id: Id in the settings, for a member that rejoined under another one; 0 = the same.
     """
 
     incarnation: str
@@ -82,8 +80,6 @@ class StoredState:
     group_id: str = ""
     server_uuid: str = ""
     audit: tuple[StoreAuditEntry, ...] = ()
-    member_id: int = 0
-    listed_id: int = 0
 
 
 class Store(Protocol):

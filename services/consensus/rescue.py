@@ -91,9 +91,9 @@ def _recover(given: argparse.Namespace) -> tuple[int, dict[str, Any]]:
     if not given.i_accept_loss:
         return EXIT_NOT_ACCEPTED, {**report, "recovered": False, "term": summary["current_term"] + TERMS}
     try:
-        group = recover(given.store, summary["listed_id"], given.acknowledged_file)
+        group = recover(given.store, summary["member_id"], given.acknowledged_file)
     finally:
-        give_to_directory_owner(given.store, summary["listed_id"], given.acknowledged_file)
+        give_to_directory_owner(given.store, summary["member_id"], given.acknowledged_file)
     return 0, {
         **report,
         "recovered": True,

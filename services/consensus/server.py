@@ -78,8 +78,6 @@ ERRORS: Final[ErrorTable] = {
     errors.OutcomeUnknown: ErrorRule(grpc.StatusCode.UNAVAILABLE, "OUTCOME_UNKNOWN", _RETRY),
     errors.ChangeBlocked: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "CHANGE_BLOCKED"),
     errors.TransferRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "TRANSFER_REFUSED"),
-    errors.RejoinRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "REJOIN_REFUSED"),
-    errors.ReplacementUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "REPLACEMENT_UNKNOWN"),
     errors.VersionNotSupported: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "VERSION_NOT_SUPPORTED"),
     StoreForgotten: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "STORE_FORGOTTEN"),
     PeerRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "PEER_REFUSED"),

@@ -226,17 +226,6 @@ class ConsensusSettings(ServiceSettings):
             return self._single_member(self.member_id)
         return next(member for member in self.group if member.name == self.node)
 
-    def rejoined(self, member_id: int) -> ConsensusSettings:
-        """Return the settings of this node for a member that joins under another id."""
-        myself = self.member
-        changed = {
-            "member_id": member_id,
-            "members": (),
-            "raft_endpoint": myself.raft_endpoint,
-            "api_endpoint": myself.api_endpoint,
-        }
-        return self.model_copy(update=changed)
-
     def _single_member(self, member_id: int) -> MemberSettings:
         return MemberSettings(
             member_id=member_id,

@@ -31,7 +31,6 @@ _API_UNARY: Final = tuple(
         "GroupService/AddMember",
         "GroupService/UpdateMember",
         "GroupService/PromoteMember",
-        "GroupService/ReplaceMember",
         "JournalService/RegisterRecovery",
         "JournalService/AdoptRecovery",
         "JournalService/RecordStep",

@@ -13,11 +13,12 @@ import http.client
 import json
 import os
 import secrets
+import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -90,11 +91,12 @@ class Cluster:
         self.spawn("kube-controller-manager", *options, f"--controllers={controllers}")
         self.spawn("kube-scheduler", *options)
 
-    def spawn(self, *command: str, variables: Mapping[str, str] | None = None) -> None:
+    def spawn(self, *command: str, variables: Mapping[str, str] | None = None) -> ServerProcess:
         environment = (f"{name}={value}" for name, value in {**self._environment, **(variables or {})}.items())
         process = ServerProcess(("env", "-i", *environment, *command), directory=self.directory)
         self._cleanup.callback(process.wait, 60)
         self._cleanup.callback(process.signal, signal.SIGKILL)
+        return process
 
     def run(self, script: str, manifest: object = None) -> str:
         """Return the output of shell commands that get `manifest` as JSON; raise `AssertionError` if one fails."""
@@ -144,25 +146,43 @@ def _prepare(cluster: Cluster) -> None:
     cluster.run(f"ln -s '{REPOSITORY}/deploy' deploy; echo secret | tee password reader_password")
 
 
-def _start_containers(cluster: Cluster, pod: Any, hosts: Mapping[str, Host]) -> dict[str, str]:
-    """Start the processes of a pod; return the variables of its last container."""
+def _start_containers(cluster: Cluster, pod: Any, hosts: Mapping[str, Host]) -> list[ServerProcess]:
+    """Start the processes of a pod on an empty volume."""
     name = pod["metadata"]["name"]
     root = cluster.directory / name
+    shutil.rmtree(root, ignore_errors=True)
     for directory in ("etc/primacy", "lib/primacy"):
         (root / directory).mkdir(parents=True)
     domain = f"{pod['spec']['subdomain']}.{pod['metadata']['namespace']}.svc.cluster.local"
     entries = (f"{host.address} {other}.{domain}\n" for other, host in hosts.items())
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(entries))
-    (root / "etc/primacy/primacy.toml").write_text(cluster.get("configmap/primacy")["data"]["primacy.toml"])
+    for file, content in cluster.get("configmap/primacy")["data"].items():
+        (root / "etc/primacy" / file).write_text(content)
     for file, content in cluster.get("secret/primacy")["data"].items():
         (root / "etc/primacy" / file).write_bytes(base64.b64decode(content))
-    variables: dict[str, str] = {}
-    for container in pod["spec"]["containers"]:
-        variables = {entry["name"]: entry.get("value", name).replace("$(POD)", name) for entry in container["env"]}
-        with hosts[name].entered():
-            command = ("unshare", "--mount", "sh", "-ec", _CONTAINER, str(root), *container["command"])
-            cluster.spawn(*command, variables=variables)
-    return variables
+    command = ("unshare", "--mount", "sh", "-ec", _CONTAINER, str(root))
+    with hosts[name].entered():
+        return [
+            cluster.spawn(*command, *container["command"], variables=_variables(container, name))
+            for container in pod["spec"]["containers"]
+        ]
+
+
+def _variables(container: Any, pod_name: str) -> dict[str, str]:
+    return {entry["name"]: entry.get("value", pod_name).replace("$(POD)", pod_name) for entry in container["env"]}
+
+
+def _exec_prefix(pod: Any, host: Host) -> str:
+    """Return the shell words that take the place of `kubectl exec POD --`."""
+    name = pod["metadata"]["name"]
+    variables = " ".join(map("=".join, _variables(pod["spec"]["containers"][-1], name).items()))
+    return f"nsenter --net={host.namespace} unshare --mount sh -ec '{_CONTAINER}' $PWD/{name} env {variables}"
+
+
+def _kill(processes: Iterable[ServerProcess]) -> None:
+    for process in processes:
+        process.signal(signal.SIGKILL)
+        process.wait(60)
 
 
 def _is_ready(pod: Any, host: Host) -> bool:
@@ -174,6 +194,26 @@ def _is_ready(pod: Any, host: Host) -> bool:
             response = connection.getresponse()
             assert response.status == 200, response.read()
     return True
+
+
+async def _replace_member(
+    cluster: Cluster, pods: Mapping[str, Any], hosts: Mapping[str, Host], processes: Iterable[ServerProcess]
+) -> None:
+    """Take the volume of primacy-1 away, and follow "A lost volume"."""
+    pod, in_other_pod = pods["primacy-1"], _exec_prefix(pods["primacy-0"], hosts["primacy-0"])
+    _kill(processes)
+    processes = _start_containers(cluster, pod, hosts)
+    await cluster.wait(f"{_exec_prefix(pod, hosts['primacy-1'])} primacy consensus inspect | grep 'lost its promises'")
+
+    template = cluster.get("statefulset/primacy")["spec"]["template"]
+    script = (REPOSITORY / "docs/how-to/kubernetes.md").read_text().partition("## A lost volume")[2].split("```")[1]
+    script = script.removeprefix("sh").replace("kubectl --namespace db exec primacy-0 --", in_other_pod)
+    cluster.run(script.replace("delete", "delete --dry-run=server"))  # Only a kubelet would complete the deletion.
+    assert cluster.get("statefulset/primacy")["spec"]["template"] == template, "the other pods would be restarted"
+    _kill(processes)
+    _start_containers(cluster, pod, hosts)
+    await cluster.wait(f"{in_other_pod} primacy consensus members | grep -E 'primacy-1 +6 +voter'")
+    await eventually(lambda: _is_ready(pod, hosts["primacy-1"]), within=_WITHIN_S, retry_on=OSError)
 
 
 async def _check(cluster: Cluster, network: Network) -> None:
@@ -190,19 +230,17 @@ async def _check(cluster: Cluster, network: Network) -> None:
     print("three pods are admitted as restricted, and scheduled in three zones")
 
     hosts = {name: network.add_host(f"10.1.0.{number}") for number, name in enumerate(pods, start=1)}
-    for pod in pods.values():
-        variables = _start_containers(cluster, pod, hosts)
+    processes = {name: _start_containers(cluster, pod, hosts) for name, pod in pods.items()}
     for name, pod in pods.items():
         await eventually(lambda: _is_ready(pod, hosts[name]), within=_WITHIN_S, retry_on=OSError, message=name)  # noqa: B023
         status = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
         cluster.run(f"kubectl patch pod {name} --subresource status --patch-file /dev/stdin", status)
     print("their commands, run as plain processes, pass the readiness probe")
-    assignments = " ".join(f"{variable}={value}" for variable, value in variables.items())
-    in_pod = (
-        f"nsenter --net={hosts[name].namespace} unshare --mount sh -ec '{_CONTAINER}' $PWD/{name} env {assignments}"
-    )
+    in_pod = _exec_prefix(pods["primacy-0"], hosts["primacy-0"])
     await cluster.wait(f"{in_pod} primacy consensus status >status")
     print(cluster.run("cat status"), end="")
+    await _replace_member(cluster, pods, hosts, processes["primacy-1"])
+    print("a pod that lost its volume is quarantined, and votes again after the commands of the page")
 
     def evict(name: str) -> str:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}

@@ -22,7 +22,6 @@ from services.consensus.core.raft.status import Unreached
 from services.consensus.core.state.group import PeerInfo
 from services.consensus.core.state.machine import Machine, Mark
 from services.consensus.member_loop import MemberLoop
-from services.consensus.member_rejoin import Rejoin, RemoteGroup
 from services.consensus.ports import Probed, Written
 from services.consensus.server import DOMAIN, ERRORS
 from services.consensus.settings import ConsensusSettings, nanoseconds
@@ -79,9 +78,6 @@ class Member:
     async def run(self, on_applied: Callable[[Machine], None]) -> None:
         """Serve until cancelled; call a function whenever entries were applied."""
         settings, own = self._settings, self._settings.member
-        rejoin = Rejoin(
-            self.loop, RemoteGroup(settings), own.described(), settings.configuration(), print, store_replaced=False
-        )
         ports = ConsensusPorts(
             loop=self.loop,
             identity=MemberIdentity(own.member_id, own.name),
@@ -89,7 +85,6 @@ class Member:
             read_index=self._read_index,
             unreached=lambda: {other: Unreached() for other in self._group if self._peer(other) is None},
             peer_infos=lambda: {other: PeerInfo("model", settings.max_group_version) for other in self._group},
-            rejoin=rejoin,
             open_channel=self.process.open_channel,
         )
         service = assemble(settings, ports)

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.consensus.core.raft.model import MemberKind, RaftMember
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AddAuditRecords,
     AuditRecord,
-    BeginReplacement,
     Command,
     GrantLease,
     NoteStop,
@@ -19,7 +17,6 @@ from services.consensus.core.state.commands import (
     RegisterRecovery,
     StepWrite,
 )
-from services.consensus.core.state.group import encode_member
 from tests.support import registry_commands as registry
 
 DB1: Final = "db1.example:3306"
@@ -46,11 +43,10 @@ HISTORY: Final[tuple[Command, ...]] = (
     registry.set_setting(origin(13), "name", "z"),
     RaiseGroupVersion(2),
     GrantLease("recovery", 1, "s1"),
-    RegisterRecovery("r1", 16, "c1", DB1, b"\x00", 0),
-    RecordSteps("r1", 16, (StepWrite(1, 1, 500, b"\xff", DB1),), b""),
-    BeginReplacement("r", 1, encode_member(RaftMember(2**63 - 1, name=LONG, kind=MemberKind.LEARNER))),
+    RegisterRecovery("r1", 15, "c1", DB1, b"\x00", 0),
+    RecordSteps("r1", 15, (StepWrite(1, 1, 500, b"\xff", DB1),), b""),
     registry.delete_tag(origin(14), DB1, "rack"),
-    NoteStop("r1", 16, 1, "ß" * 1_000, False, 500),
+    NoteStop("r1", 15, 1, "ß" * 1_000, False, 500),
     AcknowledgeRecoveries(LONG, "ß" * 1_000),
     AddAuditRecords((AuditRecord("000000000001", 1, b"\xff" * 8_000),), 10**13),
 )

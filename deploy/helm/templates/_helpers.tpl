@@ -7,6 +7,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{- /* The settings of a pod that was a member from the start. */}}
 {{- define "primacy.config" -}}
 {{ .Values.config }}
 {{- range $ordinal := until (int .Values.nodes) }}
@@ -15,5 +16,16 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 member_id = {{ add1 $ordinal }}
 name = "{{ $.Release.Name }}-{{ $ordinal }}"
 address = "{{ $.Release.Name }}-{{ $ordinal }}.{{ include "primacy.domain" $ }}"
+{{- end }}
+{{- end }}
+
+{{- /* The settings of a pod that waits to be added; takes `config` and `id`. TOML allows a table only once. */}}
+{{- define "primacy.joiningConfig" -}}
+{{- $header := `(?m)^[ \t]*\[consensus\].*$` }}
+{{- $table := printf "[consensus]\nmember_id = %d" (int64 .id) }}
+{{- if regexMatch $header .config }}
+  {{- regexReplaceAllLiteral $header .config $table }}
+{{- else }}
+  {{- printf "%s\n%s" .config $table }}
 {{- end }}
 {{- end }}

@@ -4,7 +4,7 @@
 {{- end }}
 {{- /* The list of members counts only at the first start; after that, the group manages its membership. */}}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace .Release.Name }}
-  {{- $installed := len (regexFindAll "(?m)^member_id = " (index .data "primacy.toml") -1) }}
+  {{- $installed := len .data }}
   {{- if ne $installed $nodes }}
     {{- fail (printf "the group was installed with %d nodes, and this number cannot be changed" $installed) }}
   {{- end }}
@@ -26,6 +26,7 @@ spec:
     metadata:
       labels: {{- include "primacy.labels" . | nindent 8 }}
       annotations:
+        {{- /* Without memberIds: while one member is replaced, the restart of another could cost the quorum. */}}
         checksum/config: {{ include "primacy.config" . | sha256sum }}
         kubectl.kubernetes.io/default-container: gateway
     spec:
@@ -64,6 +65,7 @@ spec:
           command: [python, -m, services.{{ $service }}]
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: PRIMACY_CONFIG, value: /etc/primacy/$(POD).toml}
             - {name: PRIMACY_ALL_NODE, value: $(POD)}
             - {name: PRIMACY_ALL_ADDRESS, value: $(POD).{{ include "primacy.domain" $ }}}
             - {name: PRIMACY_ALL_TLS_CERT_FILE, value: /etc/primacy/$(POD).pem}

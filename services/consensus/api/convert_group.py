@@ -19,7 +19,6 @@ from services.consensus.core.raft import status
 from services.consensus.core.raft.model import DEFAULT_PREFERENCE, Configuration, MemberKind, RaftMember, RaftRole
 from services.consensus.core.raft.outputs import CoreStatus, PeerProgress
 from services.consensus.core.raft.status import MemberBlocker
-from services.consensus.core.state.group import MemberReplacement
 from services.shared.runtime.errors import InvalidField, parse_all
 from services.shared.runtime.mapping import enum_mapping, mapping
 from services.shared.runtime.system import new_uuid
@@ -30,7 +29,6 @@ MAX_PREFERENCE: Final = 100
 role_to_proto, _ = enum_mapping(RaftRole, pb.Role.DESCRIPTOR)
 blocker_to_proto, _ = enum_mapping(MemberBlocker, pb.Blocker.DESCRIPTOR)
 member_to_proto, member_from_proto = mapping(RaftMember, pb.Member, names={"auto_promote": ""})
-replacement_to_proto, _ = mapping(MemberReplacement, pb.Replacement, names={"log_index": "", "begin_index": ""})
 
 
 def leader_to_proto(leader: RaftMember | None) -> pb.Member | None:
@@ -145,9 +143,6 @@ def status_to_proto(app: ConsensusApp, listed: Configuration) -> pb.GetStatusRes
         draining=core.draining,
         group_version=machine.group.version,
         max_group_version=app.max_group_version,
-        replacements=[
-            replacement_to_proto(replacement) for replacement in machine.replacements.all() if replacement.state.is_open
-        ],
         holds=[convert.hold_to_proto(hold) for hold in machine.journal.holds()],
         warnings=status.warnings(core, app.local_conditions(), listed),
         store_health=app.loop.watch.health.value,

@@ -11,34 +11,23 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.consensus.api import convert_group as convert
-from services.consensus.api.convert import duration_from_request, uuid_from_request
+from services.consensus.api.convert import duration_from_request
 from services.consensus.api.convert_group import status_to_proto
 from services.consensus.api.journal_server import PROGRESS_S
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
-from services.consensus.group_changes import GroupAdministration, GroupChange, GroupChanges
-from services.consensus.member_rejoin import Rejoin
-from services.shared.runtime.system import new_uuid
+from services.consensus.group_changes import GroupChange, GroupChanges
 from services.shared.topology.requests import fields_from_request
 
 
 class GroupServicer(pb_grpc.GroupServiceServicer):
     """Membership, version and leadership of the Raft group."""
 
-    def __init__(
-        self,
-        app: ConsensusApp,
-        changes: GroupChanges,
-        administration: GroupAdministration,
-        rejoin: Rejoin,
-        listed: Configuration,
-    ) -> None:
+    def __init__(self, app: ConsensusApp, changes: GroupChanges, listed: Configuration) -> None:
         """Bind the use cases; `listed` are the members in the settings."""
         self._listed = listed
         self._app = app
         self._changes = changes
-        self._administration = administration
-        self._rejoin = rejoin
 
     async def GetStatus(self, request: pb.GetStatusRequest, context: Any) -> pb.GetStatusResponse:
         return status_to_proto(self._app, self._listed)
@@ -94,36 +83,11 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         )
         return pb.UpdateMemberResponse(**_changed_to_proto(done))
 
-    async def ReplaceMember(self, request: pb.ReplaceMemberRequest, context: Any) -> pb.ReplaceMemberResponse:
-        given = fields_from_request(
-            request, "new_member", old_member_id=convert.member_id_from_request, new_member=convert.learner_from_request
-        )
-        request_id = given["request_id"] or str(new_uuid())
-        replacement = await self._administration.replace_member(
-            request_id,
-            given["old_member_id"],
-            convert.with_id(given["new_member"], request_id),
-            validate_only=request.validate_only,
-        )
-        return pb.ReplaceMemberResponse(replacement=convert.replacement_to_proto(replacement))
-
-    async def CancelReplacement(
-        self, request: pb.CancelReplacementRequest, context: Any
-    ) -> pb.CancelReplacementResponse:
-        replacement_id = uuid_from_request(request.replacement_id, "replacement_id")
-        replacement = await self._administration.cancel_replacement(replacement_id)
-        return pb.CancelReplacementResponse(replacement=convert.replacement_to_proto(replacement))
-
     async def RaiseGroupVersion(
         self, request: pb.RaiseGroupVersionRequest, context: Any
     ) -> pb.RaiseGroupVersionResponse:
-        version = await self._administration.raise_version(request.version, validate_only=request.validate_only)
+        version = await self._changes.raise_version(request.version, validate_only=request.validate_only)
         return pb.RaiseGroupVersionResponse(version=version)
-
-    async def RejoinMember(self, request: pb.RejoinMemberRequest, context: Any) -> pb.RejoinMemberResponse:
-        fields_from_request(request)
-        problem = await self._rejoin.ask(force=request.force, validate_only=request.validate_only)
-        return pb.RejoinMemberResponse(former_member_id=self._app.identity.member_id, problem=problem)
 
     async def TransferLeadership(
         self, request: pb.TransferLeadershipRequest, context: Any

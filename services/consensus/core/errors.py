@@ -316,26 +316,6 @@ class TransferRefused(DomainError):
 
 
 @dataclass
-class RejoinRefused(DomainError):
-    """The member cannot rejoin with an empty store; nothing was changed."""
-
-    problem: str
-
-    def __str__(self) -> str:
-        return f"the member was not restarted with an empty store: {self.problem}"
-
-
-@dataclass
-class ReplacementUnknown(DomainError):
-    """There is no such replacement that could still be cancelled."""
-
-    replacement_id: str
-
-    def __str__(self) -> str:
-        return f"no replacement {self.replacement_id} is in progress; see `primacy consensus status`"
-
-
-@dataclass
 class VersionNotSupported(DomainError):
     """The group version cannot be activated; `newest` is the newest that every voter is known to support."""
 

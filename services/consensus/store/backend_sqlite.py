@@ -228,22 +228,6 @@ class SqliteBackend(Backend):
         problem = str(raw.execute("PRAGMA quick_check(1)").fetchone()[0])
         return "" if problem == "ok" else f"{self._path} is damaged: {problem}"
 
-    def set_aside(self, suffix: str) -> Path | None:
-        """Rename the files of the database.
-
-        The main file is renamed first: SQLite ignores a write-ahead log without a main file, but a main file without
-        its log looks complete although it lacks the last changes.
-        """
-        self.claim()
-        try:
-            for part in ("", "-wal", "-shm"):
-                path = self._sibling_path(part)
-                if path.exists():
-                    path.rename(self._sibling_path(suffix + part))
-        finally:
-            self.release()
-        return self._sibling_path(suffix)
-
     def begin_service(self) -> None:
         """Reserve disk space."""
         self._ballast.keep()

@@ -38,21 +38,6 @@ class Backend(ABC):
     def check(self, raw: Any) -> str:
         """Check the database for damage; empty = none was found."""
 
-    def set_aside(self, suffix: str) -> Path | None:
-        """Make room for an empty database, while there is no connection.
-
-        Args:
-            suffix: Appended to the name of the old database.
-
-        Returns:
-            New path of the old database; None = it cannot be moved, so the caller must delete its rows.
-
-        Raises:
-            StoreRefused: Another process uses it.
-            OSError: It cannot be moved.
-        """
-        return None
-
     def begin_service(self) -> None:  # noqa: B027  Optional.
         """Create the auxiliary files of a store in use."""
 

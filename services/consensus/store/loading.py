@@ -46,7 +46,7 @@ from services.consensus.store.statements import (
 
 T = TypeVar("T")
 
-_MEMBER: Final = "SELECT group_id, member_id, incarnation, group_name, quarantine, listed_id, crc32c FROM raft_member"
+_MEMBER: Final = "SELECT group_id, member_id, incarnation, group_name, quarantine, crc32c FROM raft_member"
 _VOTE: Final = "SELECT current_term, voted_for, promise_max_ms, crc32c FROM raft_vote"
 _MARK: Final = (
     "SELECT applied_index, applied_term, machine_time_ms, state_digest, log_index, log_term, configuration_index, "
@@ -292,16 +292,14 @@ def _recognise(
         member = StoredMember(identity.group_id, identity.member_id, str(uuid.uuid4()), identity.group_name)
         begin_store(connection, statements, member, bootstrap)
         return
-    if identity.member_id not in (row.member_id, row.listed_id) or (
-        identity.group_name and row.group_name not in ("", identity.group_name)
-    ):
+    if identity.member_id != row.member_id or (identity.group_name and row.group_name not in ("", identity.group_name)):
         raise StoreRefused(
             f"the store belongs to member {row.member_id} of group {row.group_name or row.group_id}, not to "
             f"member {identity.member_id} of group {identity.group_name or identity.group_id}: is store_url that of "
             "another member?"
         )
-    if identity.group_id and not row.group_id and not row.listed_id:
-        raise StoreRefused("the store was created to join a group: set `join`, or use a new store")
+    if identity.group_id and not row.group_id:
+        raise StoreRefused("the store was created to join a group: set `member_id`, or use a new store")
 
 
 def begin_store(
@@ -321,7 +319,6 @@ def begin_store(
             probe_count=0,
             group_name=member.group_name,
             quarantine="",
-            listed_id=member.listed_id,
             crc32c=member_checksum(member),
         )
     )

@@ -1,14 +1,9 @@
-"""Copies, describes and replaces the store of a member, for operators and for a member that rejoins.
+"""Copies, describes and recovers the store of a member.
 
 After a majority of a group was lost for good, a store can become the only member of a new group. Its content, changed
 as `core/state/restore.py` describes, is the state of the new group; everything else is lost. Members of the old group
 cannot reconnect by accident: the new group has another id, this member has another incarnation, and the term is far
 above all former ones. A backup is quarantined, so that it can only be used in this way.
-
-A store that cannot be trusted is replaced by an empty one under a new id. An old SQLite file is kept next to the new
-one, because its log may still be needed. On a database server, the old rows are deleted in the transaction that creates
-the new store. After a power failure there is the old store, the new one, or none. Without a store, the member creates
-one under its old id, which the group refuses; the member then repeats the replacement.
 """
 
 from __future__ import annotations
@@ -53,7 +48,6 @@ from services.consensus.store.database import Backend, Database
 from services.consensus.store.loading import (
     LoadedStore,
     StoreIdentity,
-    begin_store,
     insert_row,
     prepare_schema,
     read_position,
@@ -130,9 +124,7 @@ def read_only(url: str, acknowledged: Path | None = None) -> tuple[LoadedStore, 
         except Exception as error:
             raise backend.translate(error) from error
         member = reading.position.member
-        path = (
-            acknowledged or make_backend(url, member.settings_id, StoreOptions(allow_volatile=True)).acknowledged_path
-        )
+        path = acknowledged or make_backend(url, member.member_id, StoreOptions(allow_volatile=True)).acknowledged_path
     present = acknowledged_position(reading.position)
     return reading, tuple(text for text in (damage, AcknowledgedFile(path).forgotten(present)) if text)
 
@@ -152,7 +144,6 @@ def describe(reading: LoadedStore, beside: tuple[str, ...]) -> dict[str, Any]:
     last_term = reading.entries[-1].term if reading.entries else position.log_mark.term
     return {
         "member_id": position.member.member_id,
-        "listed_id": position.member.settings_id,
         "group_id": position.member.group_id,
         "group_name": position.member.group_name,
         "incarnation": position.member.incarnation,
@@ -347,73 +338,3 @@ def _facts(reading: LoadedStore, group: NewGroup) -> dict[str, Any]:
         "applied_index": position.mark.applied_index,
         "problems": list(reading.problems),
     }
-
-
-_DELETE_S: Final = 60.0
-"""Longest wait for a database server to delete the rows of a store."""
-
-
-@dataclass(frozen=True, slots=True)
-class StoreReplacement:
-    """Details of a replacement; the new member id was never used before."""
-
-    former_id: int
-    former_incarnation: str
-    member_id: int
-    why: str
-
-
-def renew_store(url: str, identity: StoreIdentity, options: StoreOptions, replacement: StoreReplacement) -> Path | None:
-    """Replace a store that no process uses with an empty one; return the new path of the old one, None = deleted.
-
-    Args:
-        url: As in `store_url`.
-        identity: Identity of the group, and the member id in the settings.
-
-    Raises:
-        StoreRefused: Another process uses the store, or it must not be used.
-        StoreError: The store cannot be used.
-    """
-    backend = make_backend(url, identity.member_id, replace(options, timeout_s=max(options.timeout_s, _DELETE_S)))
-    suffix = f".quarantined-{replacement.former_incarnation}"
-    try:
-        kept = backend.set_aside(suffix)
-        database = Database(backend)
-        try:
-            _begin(database, identity, replacement, kept)
-        finally:
-            database.close()
-        acknowledged = options.acknowledged_file or backend.acknowledged_path
-        if acknowledged.exists():
-            acknowledged.rename(acknowledged.with_name(acknowledged.name + suffix))
-    except OSError as error:
-        raise StoreBroken(f"cannot move the old store: {error}") from error
-    return kept
-
-
-def _begin(database: Database, identity: StoreIdentity, replacement: StoreReplacement, kept: Path | None) -> None:
-    member = StoredMember(
-        identity.group_id,
-        replacement.member_id,
-        str(uuid.uuid4()),
-        identity.group_name,
-        listed_id=identity.member_id,
-    )
-    detail = {
-        "former_incarnation": replacement.former_incarnation,
-        "former_member_id": replacement.former_id,
-        "kept": str(kept or ""),
-        "member_id": replacement.member_id,
-        "why": replacement.why,
-    }
-    statements = Statements(database.dialect)
-    with database.core_transaction() as connection:
-        migrations.upgrade(connection)
-        for table in tables.metadata.tables.values():
-            connection.execute(table.delete())
-        begin_store(connection, statements, member, NO_MEMBERS)
-        connection.execute(
-            tables.raft_audit.insert().values(
-                number=1, time_ms=time.time_ns() // MILLISECOND, action="rejoin", detail=json.dumps(detail)
-            )
-        )

@@ -83,7 +83,6 @@ class StoredMember:
         incarnation: Random id from the creation of the store.
         group_name: Name in the settings at its creation; empty = not known.
         quarantine: Why the store must not be trusted (A4); empty = it can be.
-        listed_id: Id in the settings, for a member that rejoined under another one; 0 = the same.
     """
 
     group_id: str
@@ -91,12 +90,6 @@ class StoredMember:
     incarnation: str
     group_name: str = ""
     quarantine: str = ""
-    listed_id: int = 0
-
-    @property
-    def settings_id(self) -> int:
-        """Member id in the settings."""
-        return self.listed_id or self.member_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,10 +287,8 @@ def vote_row(state: HardState) -> tuple[int, int, int, int]:
 
 def member_checksum(member: StoredMember) -> int:
     """Return the checksum of a row of `raft_member`."""
-    # Without a listed id, the checksum is the same as in older revisions.
-    came_back = (member.listed_id,) if member.listed_id else ()
     return checksum_of_row(
-        (member.group_id, member.member_id, member.incarnation, member.group_name, member.quarantine, *came_back)
+        (member.group_id, member.member_id, member.incarnation, member.group_name, member.quarantine)
     )
 
 

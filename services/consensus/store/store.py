@@ -238,6 +238,4 @@ def _stored_state(reading: LoadedStore, quarantine: str, server_uuid: str) -> St
         position.member.group_id,
         server_uuid,
         reading.audit,
-        position.member.member_id,
-        position.member.listed_id,
     )

@@ -28,11 +28,11 @@ _LONG: Final = sa.Text(_MEDIUM).with_variant(sa.Text(_MEDIUM, collation="utf8mb4
 _TYPES: Final[dict[str, sa.types.TypeEngine[Any]]] = {
     **dict.fromkeys(("id", "is_open", "live", "outcome_known", "phase", "port", "refused", "successful"), sa.Integer()),
     **dict.fromkeys(("audit_id", "cluster_id", "group_id", "incarnation", "kind", "recovery_id"), _UUID),
-    **dict.fromkeys(("replacement_id", "request_id", "server_uuid", "session_id", "state"), _UUID),
+    **dict.fromkeys(("request_id", "server_uuid", "session_id", "state"), _UUID),
     **dict.fromkeys(("action", "alias", "failed_instance", "group_name", "host", "instance", "name"), _TEXT),
     **dict.fromkeys(("owner", "quarantine", "successor"), _TEXT),
     **dict.fromkeys(("reason", "statement"), _REASON),
-    **dict.fromkeys(("configuration", "detail", "former", "new_member", "result"), _LONG),
+    **dict.fromkeys(("configuration", "detail", "former", "result"), _LONG),
     **dict.fromkeys(("fingerprint", "state_digest"), sa.LargeBinary(16)),
     "data": sa.LargeBinary(_MEDIUM),
     # An instance and the name of a tag; with `kind` it fits into the 3072 bytes that an InnoDB key can have.
@@ -63,7 +63,6 @@ raft_member: Final = _table(
         "probe_count",
         "group_name",
         "quarantine",
-        "listed_id",
         "crc32c",
     ),
 )

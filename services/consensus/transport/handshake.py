@@ -197,7 +197,7 @@ class Handshake:
         if expected and hello.incarnation != expected:
             raise StoreForgotten(
                 f"member {hello.member_id} had store {expected}, not {hello.incarnation}: "
-                "it lost its promises and acknowledgements; let it rejoin as a new member"
+                "it lost its promises and acknowledgements; replace it with a new member"
             )
 
     def _check_versions(self, hello: pb.Hello) -> None:

@@ -5,7 +5,6 @@ The commands for a store start `python -m services.consensus.rescue`, which does
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
@@ -16,18 +15,14 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from services.ctl.arguments import (
     PlanOption,
     RequestIdOption,
-    WaitOption,
-    WaitTimeoutOption,
     parse_optional_span,
     parse_request_id,
-    parse_seconds,
-    parse_uuid,
 )
-from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite, known_nodes
+from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite
 from services.ctl.failure import EXIT_CODES, CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
-from services.ctl.session import CommandSession, OptionGroup, OutputOption, command, continues
+from services.ctl.session import CommandSession, OptionGroup, OutputOption, command
 from services.ctl.text import line, strong
 from services.ctl.views.consensus import (
     changed_lines,
@@ -35,17 +30,14 @@ from services.ctl.views.consensus import (
     leadership_line,
     leads_line,
     member_lines,
-    replacement_lines,
 )
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.nodes import NodeAddress
 
 consensus = typer.Typer(
     help="Inspect and change the Raft group of the nodes.",
     epilog=EXIT_CODES,
     no_args_is_help=True,
 )
-_POLL_S: Final = 0.5
 MemberArgument = Annotated[str, typer.Argument(metavar="MEMBER", help="A member: its name or its id.")]
 ForceOption = Annotated[bool, typer.Option("--force", help="Make the change even if it was refused as risky.")]
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node, as in its certificate.")]
@@ -190,7 +182,7 @@ async def promote(
 async def remove(
     options: RequestOptions, session: CommandSession, member: MemberArgument, force: ForceOption = False
 ) -> None:
-    """Remove a member permanently: its id is never reused. If it is the leader, leadership is transferred first."""
+    """Remove a member permanently: its id is never reused. To remove the leader, transfer leadership first."""
     target = await find_member(session.suite, member)
     request = pb.RemoveMemberRequest(member_id=target.member_id, force=force, **options.fields)
     done = await session.suite.leader(GROUP.call(lambda stub: stub.RemoveMember, request))
@@ -229,102 +221,6 @@ async def update(
 
 def _show_change(session: CommandSession, text: str, request: Any, done: Any) -> None:
     session.show(lambda: changed_lines(text, done.members, done.warnings, request.validate_only), done)
-
-
-@command(consensus, timeout="10s")
-async def replace(
-    old: MemberArgument,
-    new: NewMember,
-    options: RequestOptions,
-    session: CommandSession,
-    wait: WaitOption = True,
-    wait_timeout: WaitTimeoutOption = "10m",
-) -> Exit:
-    """Replace a member: the new one is added, catches up and becomes a voter; then the old one is removed.
-
-    Start the new member before this command, or while it waits. The group completes the replacement even after Ctrl-C
-    or a change of leader. Exit code 1 if it was cancelled.
-    """
-    limit_s = parse_seconds(wait_timeout)
-    old_member = await find_member(session.suite, old)
-    request = pb.ReplaceMemberRequest(old_member_id=old_member.member_id, new_member=new.member, **options.fields)
-    done = await session.suite.leader(GROUP.call(lambda stub: stub.ReplaceMember, request))
-    if request.validate_only or not wait:
-        session.show(lambda: replacement_lines(done.replacement, done.warnings, request.validate_only), done)
-        return Exit.OK
-    session.show_progress(*replacement_lines(done.replacement, done.warnings, False))
-    still_running = "the group continues the replacement; `primacy consensus status` shows it"
-    try:
-        with continues(still_running):
-            async with asyncio.timeout(limit_s):
-                await _follow_replacement(session, done.replacement)
-    except TimeoutError:
-        raise CtlError(still_running, Exit.UNAVAILABLE) from None
-    is_done = done.replacement.state == pb.Replacement.STATE_DONE
-    result = f"{new.member.name} has replaced {old_member.name}." if is_done else "The replacement was cancelled."
-    session.show(lambda: [line(result)], done)
-    return Exit.OK if is_done else Exit.REFUSED
-
-
-async def _follow_replacement(session: CommandSession, replacement: pb.Replacement) -> None:
-    """Show each state of a replacement, and keep `replacement.state` current until it has ended."""
-    while replacement.state not in (replacement.STATE_DONE, replacement.STATE_CANCELLED):
-        await asyncio.sleep(_POLL_S)
-        try:
-            group = await leader_status(session.suite)
-        except CtlError:
-            continue  # The member that is replaced may have been the leader.
-        if group.role != pb.ROLE_LEADER:
-            continue  # A follower may not have applied the replacement yet.
-        states = {running.replacement_id: running.state for running in group.replacements}
-        if replacement.replacement_id not in states:
-            has_stayed = any(member.member_id == replacement.old_member_id for member in group.members)
-            replacement.state = replacement.STATE_CANCELLED if has_stayed else replacement.STATE_DONE
-        elif states[replacement.replacement_id] != replacement.state:
-            replacement.state = states[replacement.replacement_id]
-            session.show_progress(*replacement_lines(replacement, (), False))
-
-
-@command(consensus, timeout="10s")
-async def cancel_replacement(
-    session: CommandSession,
-    replacement_id: Annotated[str, typer.Argument(metavar="ID", help="Id of the replacement, shown by `replace`.")],
-) -> None:
-    """Cancel a replacement before the old member is removed; the new member stays in its current role."""
-    request = pb.CancelReplacementRequest(replacement_id=parse_uuid(replacement_id, "ID"))
-    done = await session.suite.leader(GROUP.call(lambda stub: stub.CancelReplacement, request))
-    session.show(lambda: replacement_lines(done.replacement, (), False), done)
-
-
-@command(consensus, timeout="10s")
-async def rejoin(
-    options: RequestOptions,
-    session: CommandSession,
-    member: Annotated[str, typer.Argument(metavar="MEMBER", help="Name of the member, which must be running.")],
-    force: Annotated[
-        bool,
-        typer.Option(
-            "--force", help="Even if other voters are unhealthy; data that only the old store has may be lost."
-        ),
-    ] = False,
-) -> None:
-    """Let a quarantined member rejoin: its store is set aside, and it gets a new id and a snapshot.
-
-    Refused for a member with a healthy store.
-    """
-    request = pb.RejoinMemberRequest(force=force, **options.fields)
-    node = await _node_of(session.suite, member)
-    done = await session.suite.first(GROUP.call(lambda stub: stub.RejoinMember, request), (node,))
-    action = "would rejoin" if request.validate_only else "rejoins with an empty store"
-    session.show(lambda: [line(strong(member), f" {action}: {done.problem}")], done)
-
-
-async def _node_of(suite: Suite, name: str) -> NodeAddress:
-    """Return the node of a member, or raise `CtlError` if the member does not respond."""
-    for answer in await suite.every(GET_STATUS, await known_nodes(suite)):
-        if answer.value is not None and answer.value.member.name == name:
-            return answer.node
-    raise CtlError(f"no member named {name} responds; start it, and specify its node with --nodes", Exit.UNAVAILABLE)
 
 
 @command(consensus, timeout="15s")

@@ -43,7 +43,6 @@ def group_lines(group: pb.GetStatusResponse) -> list[Line]:
     return [
         _headline(group),
         *columns(rows),
-        *(_replacement_line(replacement) for replacement in group.replacements),
         *(_hold_line(hold) for hold in group.holds),
         *_problem_lines(group),
     ]
@@ -149,21 +148,6 @@ def changed_lines(summary: str, members: Sequence[pb.Member], warnings: Sequence
     """Return the result of a change, the resulting members, and warnings."""
     head = line(warn("dry run, nothing was changed; result would be: "), summary) if dry_run else line(good(summary))
     return [head, *member_lines(members), *(line(warn("warning"), f": {warning}") for warning in warnings)]
-
-
-def replacement_lines(replacement: pb.Replacement, warnings: Sequence[str], dry_run: bool) -> list[Line]:
-    head = [line(warn("dry run, nothing was changed; result would be:"))] if dry_run else []
-    return [*head, _replacement_line(replacement), *(line(warn("warning"), f": {text}") for text in warnings)]
-
-
-def _replacement_line(replacement: pb.Replacement) -> Line:
-    state = enum_word(pb.Replacement.State, replacement.state)
-    return line(
-        f"replacement {replacement.replacement_id}: member {replacement.old_member_id} by ",
-        strong(replacement.new_member.name),
-        f" (member {replacement.new_member.member_id}): ",
-        good(state) if replacement.state == pb.Replacement.STATE_DONE else warn(state),
-    )
 
 
 def leads_line(leader: pb.Member, term: int, dry_run: bool) -> Line:

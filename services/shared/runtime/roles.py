@@ -25,7 +25,7 @@ class Role(enum.IntEnum):
     AGENT = -1
     """The agent of a database host. It reports on the servers at the names in its certificate, and reads nothing."""
     REFUSED = 0
-    """A caller whose credentials are not accepted."""
+    """The credentials of the caller are not accepted."""
     VIEWER = 1
     """Reads everything. A caller without a role has this one."""
     OPERATOR = 2
@@ -74,8 +74,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
     },
     "primacy.consensus.v1.GroupService": {
         _V: "GetStatus WatchLeader",
-        _A: "AddMember PromoteMember RemoveMember UpdateMember ReplaceMember CancelReplacement TransferLeadership "
-        "RaiseGroupVersion RejoinMember",
+        _A: "AddMember PromoteMember RemoveMember UpdateMember TransferLeadership RaiseGroupVersion",
     },
     "primacy.consensus.v1.PrimaryService": {_V: "GetPrimary WatchPrimary ListPrimaries WatchPrimaries"},
     "primacy.consensus.v1.RegistryService": {

@@ -148,15 +148,13 @@ async def test_operators_change_the_group_in_one_call_each_and_watches_show_it_a
     )
 
 
-async def taken(member: MemberProcess, request: pb.ReplaceMemberRequest) -> bool:
-    """Ask for a replacement; False when nobody leads at that moment: the same request may be repeated."""
-    try:
-        answer = await member.group.ReplaceMember(request, timeout=10)
-    except grpc.aio.AioRpcError as error:
-        if error.code() is not grpc.StatusCode.UNAVAILABLE:
-            raise
+async def is_removed(members: Sequence[MemberProcess], old: MemberProcess) -> bool:
+    """Remove a member; False = it was the leader, and has only transferred leadership."""
+    if (await old.status()).role == pb.ROLE_LEADER:
+        await old.group.TransferLeadership(pb.TransferLeadershipRequest(), timeout=15)
         return False
-    return answer.replacement.new_member.member_id == request.new_member.member_id
+    await members[-1].group.RemoveMember(pb.RemoveMemberRequest(member_id=old.member_id), timeout=10)
+    return True
 
 
 async def test_every_member_is_replaced_one_by_one_under_load(
@@ -167,11 +165,12 @@ async def test_every_member_is_replaced_one_by_one_under_load(
     for old_id, new_id_ in ((1, 11), (2, 12), (3, 13)):
         new = await group.joiner(stack, new_id_)
         new.start()
-        request = pb.ReplaceMemberRequest(request_id=new_id(), old_member_id=old_id, new_member=described(new))
-        await eventually(partial(taken, running[-1], request), within=30)
+        await eventually(partial(add, running[-1], new), within=30, retry_on=grpc.aio.AioRpcError)
+        await all_vote(new, {member.member_id for member in (*running, new)}, within=40)
         writer.members.append(new)
         old = next(member for member in running if member.member_id == old_id)
         running = [*(member for member in running if member is not old), new]
+        await eventually(partial(is_removed, running, old), within=30, retry_on=grpc.aio.AioRpcError)
         await all_vote(new, {member.member_id for member in running}, within=40)
         writer.members.remove(old)
         old.kill()
@@ -182,7 +181,6 @@ async def test_every_member_is_replaced_one_by_one_under_load(
     leader = await group.leader(among=tuple(running))
     assert set(writer.acknowledged) <= await stored(leader)
     status = await leader.status()
-    assert [each.state for each in status.replacements] == []
     assert all(member.incarnation for member in status.members)
 
 

@@ -61,29 +61,6 @@ async def test_raise_version_reports_the_version(tmp_path: Path) -> None:
         assert (await consensus(group, "raise-version")).out == "the group uses version 1\n"
 
 
-async def test_replace_waits_until_the_old_member_is_removed(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path) as group, contextlib.AsyncExitStack() as stack:
-        await group.start()
-        new = await group.joiner(stack, 4)
-        new.start()
-
-        where = ("--raft-endpoint", f"127.0.0.1:{new.raft_port}", "--api-endpoint", new.api_endpoint)
-        replaced = await consensus(group, "replace", "node2", "node4", "--id", "4", *where)
-        assert (replaced.code, replaced.out.splitlines()[-1:]) == (0, ["node4 has replaced node2."]), replaced
-
-
-async def test_member_whose_store_is_well_does_not_rejoin(tmp_path: Path) -> None:
-    async with consensus_group(tmp_path, 1) as group:
-        group.members[0].start()
-        await group.leader()
-        refused = await consensus(group, "rejoin", "node1")
-        assert refused.code == 1
-        assert "the member was not restarted with an empty store: its store is healthy" in refused.err
-        unknown = await consensus(group, "rejoin", "node7")
-        assert unknown.code == 4
-        assert "no member named node7 responds" in unknown.err
-
-
 async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path: Path) -> None:
     async with consensus_group(tmp_path) as group, contextlib.AsyncExitStack() as stack:
         leader = await group.start()

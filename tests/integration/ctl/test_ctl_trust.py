@@ -82,7 +82,7 @@ async def open_stream(stack: AsyncExitStack, host: Host, service: Service, certi
 async def reason_of_end(stream: Any) -> str:
     """Read a stream to its end, and return the reason of its error."""
     try:
-        while await stream.read() is not grpc.aio.EOF:  # type: ignore[attr-defined]  # Missing in the stubs.
+        while await stream.read() is not grpc.aio.EOF:
             pass
     except grpc.aio.AioRpcError as error:
         return parse_error(error).reason

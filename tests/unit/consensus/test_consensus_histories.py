@@ -13,8 +13,6 @@ from services.consensus.core.state.commands import (
     AddAuditRecords,
     AdoptRecovery,
     AuditRecord,
-    BeginReplacement,
-    CancelReplacement,
     Command,
     EndDue,
     GrantLease,
@@ -28,7 +26,6 @@ from services.consensus.core.state.commands import (
     decode_command,
     encode_command,
 )
-from services.consensus.core.state.group import encode_member
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.rows import SHAPES, Row
 from tests.support import registry_commands as registry
@@ -78,8 +75,6 @@ COMMANDS: st.SearchStrategy[Command] = st.one_of(
     st.builds(registry.delete_setting, ORIGINS, NAMES),
     st.builds(EndDue),
     st.just(RaiseGroupVersion(1)),
-    st.builds(BeginReplacement, NAMES, st.integers(3, 4), st.just(encode_member(NEW))),
-    st.builds(CancelReplacement, NAMES),
     st.just(GrantLease("recovery", 1, "s")),
     st.builds(
         RegisterRecovery,
@@ -184,7 +179,6 @@ def test_everything_survives_a_restart() -> None:
     assert restarted.registry.due_ms == before.registry.due_ms
     assert restarted.journal.holds() == before.journal.holds()
     assert restarted.group.version == before.group.version
-    assert restarted.replacements.all() == before.replacements.all()
 
 
 def test_tables_as_of_now_do_not_show_what_is_applied_later() -> None:

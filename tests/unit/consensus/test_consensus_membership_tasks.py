@@ -1,4 +1,4 @@
-"""What a leader changes in the group by itself (M3, M4), and when it would."""
+"""What a leader changes in the group by itself (M3), and when it would."""
 
 from __future__ import annotations
 
@@ -6,34 +6,22 @@ from dataclasses import replace
 
 import pytest
 
-from services.consensus.core.raft.events import AddLearner, MemberChange, PromoteMember, RemoveMember, UpdateMember
+from services.consensus.core.raft.events import MemberChange, PromoteMember, UpdateMember
 from services.consensus.core.raft.model import Configuration, MemberKind, RaftMember, configuration_of
-from services.consensus.core.state.group import (
-    GroupFacts,
-    MemberReplacement,
-    ReplacementState,
-    newest_common_version,
-    removes_leader,
-    wanted_changes,
-)
+from services.consensus.core.state.group import newest_common_version, wanted_changes
 
 VOTERS = tuple(RaftMember(number, f"store{number}", f"node{number}") for number in (1, 2, 3))
 GROUP = configuration_of(VOTERS)
 NEW = RaftMember(4, name="node4", kind=MemberKind.LEARNER)
 
 
-def replacement(state: ReplacementState, old: int = 1) -> MemberReplacement:
-    return MemberReplacement("r", old, NEW, state, log_index=9, begin_index=5)
-
-
 def wanted(
     configuration: Configuration = GROUP,
     *,
     incarnations: dict[int, str] | None = None,
-    open_: MemberReplacement | None = None,
     auto_promote: bool = True,
 ) -> list[MemberChange]:
-    return list(wanted_changes(GroupFacts(configuration, incarnations or {}, open_, auto_promote)))
+    return list(wanted_changes(configuration, incarnations or {}, auto_promote=auto_promote))
 
 
 def test_calm_group_wants_nothing() -> None:
@@ -54,27 +42,6 @@ def test_learner_votes_by_itself_only_if_it_was_added_for_it() -> None:
     assert wanted(candidate) == [PromoteMember(4)]
     assert wanted(candidate, auto_promote=False) == []
     assert wanted(candidate.promoted(4, 0)) == []
-
-
-@pytest.mark.parametrize(
-    ("state", "expected"),
-    [
-        pytest.param(ReplacementState.ADD, [AddLearner(NEW)], id="add"),
-        pytest.param(ReplacementState.CATCH_UP, [PromoteMember(4)], id="catch-up"),
-        pytest.param(ReplacementState.REMOVE, [RemoveMember(1)], id="remove"),
-        pytest.param(ReplacementState.DONE, [], id="done"),
-        pytest.param(ReplacementState.CANCELLED, [], id="cancelled"),
-    ],
-)
-def test_replacement_is_carried_on_from_wherever_it_is(state: ReplacementState, expected: list[MemberChange]) -> None:
-    assert wanted(open_=replacement(state), auto_promote=False) == expected
-
-
-def test_leader_that_is_to_be_removed_hands_over_first() -> None:
-    assert removes_leader(replacement(ReplacementState.REMOVE, old=1), VOTERS[0])
-    assert not removes_leader(replacement(ReplacementState.REMOVE, old=2), VOTERS[0])
-    assert not removes_leader(replacement(ReplacementState.CATCH_UP, old=1), VOTERS[0])
-    assert not removes_leader(None, VOTERS[0])
 
 
 @pytest.mark.parametrize(

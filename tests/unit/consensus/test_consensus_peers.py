@@ -265,7 +265,7 @@ async def test_vote_of_a_member_that_lost_its_store_does_not_arrive(ends: tuple[
         return bool(two.distrusted)
 
     await eventually(refused, within=5)
-    await eventually(lambda: "let it rejoin as a new member" in one.refusal_of(2).why, within=5)
+    await eventually(lambda: "replace it with a new member" in one.refusal_of(2).why, within=5)
     assert one.received == []
 
 

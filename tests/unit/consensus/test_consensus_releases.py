@@ -10,7 +10,6 @@ from services.consensus.core.raft.model import Configuration, RaftMember, config
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
-    BeginReplacement,
     CloseRecovery,
     Command,
     EndDue,
@@ -21,7 +20,6 @@ from services.consensus.core.state.commands import (
     RegisterRecovery,
     StepWrite,
 )
-from services.consensus.core.state.group import encode_member
 from tests.support.machine_script import GRANT, Script, origin
 from tests.support.registry_commands import (
     begin_downtime,
@@ -52,12 +50,11 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     set_policy(origin("q8"), "fleet", "act", "lossless", None, 1, 2, "wait", 9, None),
     set_setting(origin("q9"), "recoveries", "off"),
     set_cluster_name(origin("q10"), "c2", "shop", ""),
-    BeginReplacement("q12", 3, encode_member(RaftMember(4, name="node4"))),
     AdoptRecovery("r1", 3),
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "3c8e8a21a8108222d82dddd9378d7c5a"
+DIGEST = "48143548db5249f9c0f05fd69bd8933d"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

@@ -16,7 +16,6 @@ from services.ctl.views.consensus import (
     leadership_line,
     leads_line,
     member_lines,
-    replacement_lines,
 )
 
 NOW = datetime(2026, 1, 31, 12, 0, 0, tzinfo=UTC)
@@ -118,15 +117,6 @@ def test_change_that_was_only_tried_says_so() -> None:
     assert done.startswith("\nnode1 is in\n")
     assert done.endswith("\nwarning: an even number")
     assert tried.startswith("\ndry run, nothing was changed; result would be: node1 is in\n")
-
-
-def test_replacement_tells_how_far_it_is() -> None:
-    replacement = pb.Replacement(
-        replacement_id="r", old_member_id=1, new_member=member(4), state=pb.Replacement.STATE_CATCH_UP
-    )
-    assert text(replacement_lines(replacement, (), dry_run=False)) == (
-        "\nreplacement r: member 1 by node4 (member 4): catch-up"
-    )
 
 
 def test_transfer_tells_who_leads() -> None:

@@ -25,8 +25,6 @@ from services.ctl.app import app
         pytest.param(("switchover", "shop", "--catch-up", "7"), id="catch-up without unit"),
         pytest.param(("failover", "shop", "--to", "p:0"), id="target's port"),
         pytest.param(("cancel", "7"), id="recovery id"),
-        pytest.param(("consensus", "cancel-replacement", "7"), id="replacement"),
-        pytest.param(("consensus", "cancel-replacement", ""), id="empty replacement"),
         pytest.param(("relocate", "a"), id="no move"),
         pytest.param(("relocate", "a", "--up", "--regroup"), id="two moves"),
         pytest.param(("relocate", "a", "--up", "--replicas"), id="replicas without a target"),

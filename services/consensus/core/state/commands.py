@@ -66,23 +66,6 @@ class RaiseGroupVersion(LogCommand, frozen=True):
     group_version: int
 
 
-class BeginReplacement(LogCommand, frozen=True):
-    """Start to replace a member with another (M4). `new_member` is encoded by `encode_member`."""
-
-    replacement_id: str
-    old_member_id: int
-    new_member: str
-
-
-class CancelReplacement(LogCommand, frozen=True):
-    """Cancel a replacement, possible until the old member is being removed."""
-
-    replacement_id: str
-
-
-GroupCommand = RaiseGroupVersion | BeginReplacement | CancelReplacement
-
-
 class ItemMask(Struct, frozen=True):
     """The parts of a stored item that a write changes.
 
@@ -352,7 +335,7 @@ Command = (
     | UpdateCluster
     | RegistryCommand
     | EndDue
-    | GroupCommand
+    | RaiseGroupVersion
     | AddAuditRecords
 )
 

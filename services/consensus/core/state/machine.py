@@ -27,8 +27,6 @@ from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AddAuditRecords,
     AdoptRecovery,
-    BeginReplacement,
-    CancelReplacement,
     CloseRecovery,
     ClusterMember,
     Command,
@@ -51,8 +49,6 @@ from services.consensus.core.state.directory import PrimaryDirectory, PublishedP
 from services.consensus.core.state.group import (
     MAX_GROUP_VERSION,
     GroupTable,
-    MemberReplacement,
-    ReplacementTable,
 )
 from services.consensus.core.state.journal import Journal
 from services.consensus.core.state.lease_table import LeaseGrant, LeaseTable
@@ -91,9 +87,7 @@ from services.shared.topology.key import InstanceKey
 RECOVERY_LEASE: Final = "recovery"
 """Name of the lease whose fencing token is required for all writes to the journal and the directory."""
 
-Result = (
-    LeaseGrant | RecoveryRecord | PublishedPrimary | Configuration | Item | MemberReplacement | int | DomainError | None
-)
+Result = LeaseGrant | RecoveryRecord | PublishedPrimary | Configuration | Item | int | DomainError | None
 """Result of an entry: the written or deleted value, a log index, the group version, an error, or nothing."""
 
 
@@ -146,7 +140,6 @@ class Machine:
         self.clusters = ClusterRecords(rows.get(CLUSTERS, ()), mark.applied_index)
         self.registry = Registry(rows)
         self.group = GroupTable(rows)
-        self.replacements = ReplacementTable(rows)
         self.audit = AuditLog(rows.get(AUDIT, ()))
         self._requests = RequestTable(RequestRecord(*row) for row in rows.get(REQUESTS, ()))
         self._max_group_version = max_group_version
@@ -160,7 +153,6 @@ class Machine:
             self.clusters,
             self.registry,
             self.group,
-            self.replacements,
             self.audit,
             self._requests,
         )
@@ -213,7 +205,7 @@ class Machine:
         return (*ended, *due) if ended or due else ()
 
     def _configure(self, index: int, term: int, now_ms: int, configuration: Configuration) -> EntryResult:
-        changes = (*self._begin(index, term, now_ms), *self.replacements.follow(index, configuration))
+        changes = self._begin(index, term, now_ms)
         removed = set(self.mark.configuration.ids) - set(configuration.ids)
         for revocation in revocations_of(self.registry, removed, "the node was removed"):
             changes += self.registry.write(index, now_ms, revocation)[0]
@@ -241,8 +233,8 @@ class Machine:
                 return self.journal.note_stop(index, command)
             case AcknowledgeRecoveries():
                 return self.journal.acknowledge(index, now_ms, command)
-            case RaiseGroupVersion() | BeginReplacement() | CancelReplacement():
-                return self._write_group(index, command)
+            case RaiseGroupVersion():
+                return self.group.raise_version(index, command.group_version)
             case _:
                 return self._requests.execute(index, now_ms, command, lambda: self._effect(index, now_ms, command))
 
@@ -251,17 +243,6 @@ class Machine:
         if changes and command.kind == "cluster_name":
             self.directory.note_name(command.key, index)
         return changes, answer
-
-    def _write_group(
-        self, index: int, command: RaiseGroupVersion | BeginReplacement | CancelReplacement
-    ) -> tuple[tuple[Change, ...], Result]:
-        match command:
-            case RaiseGroupVersion():
-                return self.group.raise_version(index, command.group_version)
-            case BeginReplacement():
-                return self.replacements.begin(index, self.mark.configuration, command)
-            case CancelReplacement():
-                return self.replacements.cancel(index, command.replacement_id)
 
     def _write_under_lease(
         self,

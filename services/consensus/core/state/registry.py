@@ -214,7 +214,7 @@ MAX_ENDED: Final = 100
 """Maximum number of expired items that one entry deletes, so that no entry is expensive."""
 POLICY: Final = "policy"
 TRUST_KINDS: Final = frozenset({"role_binding", "bearer_token", "join_token", "certificate", "signer", "revocation"})
-"""Kinds that decide who may call; see `trust`."""
+"""Kinds that decide which callers are accepted; see `trust`."""
 
 ItemKey = tuple[str, str]
 """Kind and key of an item."""

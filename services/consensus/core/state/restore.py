@@ -20,7 +20,7 @@ from services.consensus.core.state.commands import CloseRecovery, Origin, PutIte
 from services.consensus.core.state.directory import Restore
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
-from services.consensus.core.state.rows import CLUSTERS, REPLACEMENTS, REQUESTS, RESTORES
+from services.consensus.core.state.rows import CLUSTERS, REQUESTS, RESTORES
 
 _RECOVERIES_OFF: Final = PutItem(
     Origin(owner="primacy consensus recover", reason="the group was restored; check topologies and policies first"),
@@ -51,7 +51,6 @@ def restored(copy: Machine, term: int, now_ms: int) -> Machine:
         **copy.tables(),
         RESTORES: (Restore(index, first_epoch=max(copy.directory.next_epoch(), now_ms // 1000)).to_row(1),),
         CLUSTERS: [record.restored().to_row() for record in copy.clusters.all()],
-        REPLACEMENTS: (),
         REQUESTS: (),  # A primary is published under a derived request id, which would return the entry of the copy.
     }
     return Machine(copy.mark, tables)

@@ -44,7 +44,6 @@ REQUESTS: Final = "state_request"
 ITEMS: Final = "state_item"
 REVISIONS: Final = "state_revision"
 GROUP_VERSIONS: Final = "state_group_version"
-REPLACEMENTS: Final = "state_replacement"
 AUDIT: Final = "state_audit"
 
 SCHEMA_REVISION: Final = 1
@@ -85,7 +84,6 @@ SHAPES: Final[dict[str, TableShape]] = {
     ),
     REVISIONS: TableShape(("name",), ("log_index",)),
     GROUP_VERSIONS: TableShape(("id",), ("version", "log_index")),
-    REPLACEMENTS: TableShape(("replacement_id",), ("old_member_id", "new_member", "state", "log_index", "begin_index")),
     AUDIT: TableShape(("audit_id",), ("refused", "data")),
 }
 

@@ -1,4 +1,4 @@
-"""What follows from the items about trust, and from the membership: whose signer counts, and what stays valid. Pure.
+"""Derives the accepted signers and the valid certificates from the items about trust and the membership. Pure.
 
 A signer counts while its node is a member, and before that while the invitation that it has redeemed lasts. The entry
 that removes the member also revokes the key, so that neither a new invitation nor a reused id can bring it back.
@@ -27,7 +27,7 @@ def revocations_of(registry: Registry, member_ids: Collection[int], reason: str)
 
 
 def trusted_signers(registry: Registry, member_ids: Collection[int]) -> dict[str, registry_pb2.NodeSigner]:
-    """Return the signers whose certificates are accepted, by key id."""
+    """Return the accepted signers, by key id."""
     joining = {token.value.key_id for token in registry.all("join_token") if not token.value.user}
     return {
         signer.key: signer.value

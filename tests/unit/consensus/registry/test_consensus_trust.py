@@ -1,4 +1,4 @@
-"""Whose signer counts, and what a node may record."""
+"""Which signers are accepted, and what a node may record."""
 
 from __future__ import annotations
 
