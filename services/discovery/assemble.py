@@ -37,7 +37,7 @@ DIRECTORY_WAIT_S: Final = 2.0
 """How long the start waits for the directory of primaries, which contains the permanent ids of clusters."""
 
 OnSignal = Callable[[InstanceKey, SuspicionCause], None]
-"""Takes a server whose idle connection was closed, or received data; called in the event loop."""
+"""Takes a server when its idle connection closes or receives data; called in the event loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class DiscoveryPorts:
         queries: Runs the queries that operators configured.
         writes: Runs write probes on primaries.
         inspections: Runs the queries of preflights.
-        resolver_of_callers: Resolves names for calls of the API, which may name hosts whose lookup hangs.
+        resolver_of_callers: Resolves names for calls of the API, because a lookup for a caller may hang.
         is_genuine: Returns whether the password may be sent to an endpoint; None = to all that the settings allow.
         remembered: The content of the store at startup.
     """

@@ -246,7 +246,7 @@ async def _is_member(suite: Suite, inviter: NodeAddress, member_id: int) -> bool
 
 
 async def _leader_trust(suite: Suite) -> state_pb2.TrustState:
-    """Return whom the group trusts now, or raise `CtlError`."""
+    """Return the current trust state of the group, or raise `CtlError`."""
     watch = _STATE.stream(lambda stub: stub.WatchTrust, state_pb2.WatchTrustRequest())
     endpoint = (await _leader_status(suite)).member.api_endpoint
     with contextlib.suppress(TimeoutError, CallFailed):
@@ -299,8 +299,8 @@ async def invite(
 ) -> None:
     """Print the command that adds a node or an agent, or that gives a user a certificate.
 
-    Run it as root on any node. Its token works once; `primacy invitation cancel` ends it early. Whoever has the
-    token for a node can get the MySQL passwords.
+    Run it as root on any node. Its token works once; `primacy invitation cancel` ends it early. The token for
+    a node gives access to the MySQL passwords.
     """
     settings = session.suite.settings
     if settings is None or not settings.tls_enabled:

@@ -70,23 +70,23 @@ class Console:
         Returns:
             A refusal to send; None if the feed was sent.
         """
-        if (who := caller()) is None:
+        if (reader := caller()) is None:
             return Response.of_json({"code": "unauthenticated", "message": "your access was revoked"}, 401)
         await read_body(receive)
         headers = [(b"content-type", b"application/x-ndjson"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
-        await while_connected(receive, self._send_changes(who, caller, send))
+        await while_connected(receive, self._send_changes(reader, caller, send))
         return None
 
-    async def _send_changes(self, who: Caller, caller: Callable[[], Caller | None], send: Send) -> None:
+    async def _send_changes(self, reader: Caller, caller: Callable[[], Caller | None], send: Send) -> None:
         async def write(data: bytes) -> None:
             await send({"type": "http.response.body", "body": data, "more_body": True})
 
-        about = {"caller": _shown(who), "peers": self._peers, "trace_url": self._trace_url}
+        about = {"caller": _shown(reader), "peers": self._peers, "trace_url": self._trace_url}
         await write(json.dumps(about).encode() + b"\n")
         async with self._upstream.read() as board:
             seen: int | None = None
-            while caller() == who and not self._stopping:
+            while caller() == reader and not self._stopping:
                 newest = board.newest
                 for line in board.lines(seen):
                     await write(line)

@@ -49,9 +49,11 @@ class CallerCredentials:
 
     def serialise(self) -> bytes:
         """Return the credentials in the form that the gateway forwards."""
-        who = self.identity
-        certificate = None if who.certificate is None else who.certificate.decode()
-        return json.dumps((who.name, sorted(who.names), who.own, certificate, self.address, self.token)).encode()
+        identity = self.identity
+        certificate = None if identity.certificate is None else identity.certificate.decode()
+        return json.dumps(
+            (identity.name, sorted(identity.names), identity.own, certificate, self.address, self.token)
+        ).encode()
 
 
 @dataclass(frozen=True, slots=True)

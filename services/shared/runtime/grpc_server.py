@@ -219,7 +219,7 @@ class GrpcServer:
             services: Full names of the gRPC services, for reflection and health.
             interceptors: Interceptors of this service; their exceptions reach the caller like those of methods.
             options: gRPC channel arguments that replace the default ones.
-            trust: Whom the group trusts; the server runs it. None = the process belongs to no group.
+            trust: The trust of the group; the server runs it. None = the process belongs to no group.
             audit: Sends records of calls to the group; None = they are in the log of this service only.
             replaced: Returns the value that a call replaces, for these records.
             discovery_endpoint: Address of discovery, for operators who are limited to some clusters.

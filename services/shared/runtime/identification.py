@@ -152,7 +152,7 @@ class Identity:
         name: Its name with the kind, such as `cert:ann` or `unix:ann`.
         names: All of its names, each with its kind.
         own: It is the user of the service, or root, or this platform cannot identify local users: it has every role.
-        certificate: Its certificate, PEM, whose chain TLS has verified; None = it has none.
+        certificate: Its certificate, PEM, verified by TLS; None = it has none.
         chain: The further certificates that it has sent, PEM; empty if they are not known.
     """
 

@@ -1,4 +1,4 @@
-"""Decides which certificates the group accepts, of those whose chain TLS has verified.
+"""Decides which certificates the group accepts, after TLS has verified their chains.
 
 A chain to the root proves little: every node that the group ever had can make one, with any name and any role. So a
 certificate is accepted only if its key is not revoked, and one of these is true:
@@ -25,7 +25,7 @@ from services.shared.runtime.certificates import NodeKeys, key_id, names_in
 from services.shared.runtime.identification import Identity
 
 _REMEMBERED: Final = 4_096
-"""Number of certificates whose verdict is cached; the check of a signature takes longer than a small call."""
+"""Number of cached verdicts; the check of a signature takes longer than a small call."""
 _MALFORMED: Final = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
 
 

@@ -1,4 +1,4 @@
-"""Whom the group trusts, as one value: decides whether a caller is accepted, and with which role. Pure.
+"""The trust of the group, as one value: decides whether a caller is accepted, and with which role. Pure.
 
 Roles, tokens, issued certificates and revocations are items of the Raft log; `TrustState` is the part of them that
 decides about a call. See `docs/how-to/security.md`.
@@ -65,7 +65,7 @@ def token_digest(token: str) -> str:
 
 
 class Issuers(Protocol):
-    """Judges certificates whose chain TLS has verified."""
+    """Judges certificates after TLS has verified their chains."""
 
     def is_own(self, certificate: bytes) -> bool:
         """Return whether a certificate (PEM) is for the key of this node."""
@@ -117,7 +117,7 @@ class Trust:
         return Caller(name, credentials.address, role, tuple(grant.clusters for grant in grants if grant.clusters))
 
     def sender_of(self, credentials: CallerCredentials, now: datetime) -> Caller:
-        """Return who sent a call, whatever its token, for limits and records.
+        """Return the sender of a call, whatever its token, for limits and records.
 
         The name in a refused certificate may be that of an innocent caller, so such a sender is named by its host.
         """

@@ -238,7 +238,7 @@ async def test_an_agent_joins_and_may_only_report_and_its_certificate_is_renewed
     listed = {entry["role"]: entry for entry in (await host.json("certs", "list"))["certificates"]}
     assert datetime.fromisoformat(listed["agent"]["expire_time"]) == renewed.not_valid_after_utc
 
-    # A host whose certificate was revoked keeps its name, and gets a new key.
+    # A host with a revoked certificate keeps its name, and gets a new key.
     await host.json("certs", "revoke", "mysql1")
     again = ("agent", "join", str(host.address), "--token", await host.invite("--agent", "mysql1,10.0.0.5"))
     assert (await primacy(*again, "--data-dir", str(directory), environment=variables)).code == 0

@@ -14,7 +14,7 @@ THEN = datetime(2001, 9, 9, 1, 46, 40, 123_999, UTC)
 
 
 class SeededSystem(RealSystem):
-    """A system whose clocks stand still, and whose randomness comes from a seed."""
+    """A system with stopped clocks and seeded randomness."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
@@ -30,7 +30,7 @@ class SeededSystem(RealSystem):
 
 
 async def observed(seed: int) -> tuple[object, ...]:
-    """Return what a task sees whose parent has set a system."""
+    """Return what a task sees after its parent has set a system."""
 
     async def child() -> tuple[object, ...]:
         return SteadyClock().utc_now(), wall_clock_ms(), new_uuid(), random_fraction()

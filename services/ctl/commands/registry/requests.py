@@ -57,7 +57,7 @@ def item_command(
     """Turn a function without a body into a command: its parameters are fields of the request.
 
     The parameter `subject` is its target, scope or cluster as the user named it. The request names the method. A
-    command `set` keeps the fields whose parameters are None.
+    command `set` keeps a field if its parameter is None.
     """
     method: Callable[[Any], Any] = attrgetter(request.DESCRIPTOR.name.removesuffix("Request"))
 
