@@ -223,6 +223,7 @@ class RecoveryRunner:
             LeaseLost: It was interrupted; the record stays open.
             DomainError, JournalRefused: The same, because the journal refused a write.
         """
+        stopped: Exception | None = None
         try:
             async with asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(self._watch_lease())
@@ -240,11 +241,12 @@ class RecoveryRunner:
                 self._machine.recovery, str(stopped), self._now(), self._node.executor.running
             ):
                 self._node.audit(stop)
-            raise stopped from None
         finally:
             self._release()
             if self._rollback is not None and not self._rollback.done():
                 self._rollback.set_exception(LeaseLost("the recovery ended before it could be cancelled"))
+        if stopped is not None:
+            raise stopped  # Before Python 3.11.4, an error that is raised in `except*` is wrapped in a group again.
         recovery = self._machine.recovery
         record = await self._repeat(lambda: self._node.consensus.close(recovery))
         log.info("recovery.closed", extra={**_facts(recovery), "state": recovery.state.value, "error": recovery.error})
