@@ -49,6 +49,7 @@ nav:
           - how-to/registry.md
       - Change servers:
           - how-to/switchover.md
+          - how-to/by-hand.md
           - how-to/rebuild.md
           - how-to/changes.md
           - how-to/export.md

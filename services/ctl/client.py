@@ -31,6 +31,7 @@ from primacy.consensus.v1 import (
 )
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.recovery.v1 import (
+    cluster_pb2_grpc,
     export_pb2_grpc,
     health_pb2_grpc,
     notification_pb2_grpc,
@@ -103,6 +104,7 @@ ANALYSIS: Final = Api(Service.ANALYSIS, analysis_pb2_grpc.AnalysisServiceStub)
 RECOVERY: Final = Api(Service.RECOVERY, recovery_pb2_grpc.RecoveryServiceStub)
 HEALTH: Final = Api(Service.RECOVERY, health_pb2_grpc.HealthServiceStub)
 TOPOLOGY: Final = Api(Service.RECOVERY, topology_pb2_grpc.TopologyServiceStub)
+CLUSTERS: Final = Api(Service.RECOVERY, cluster_pb2_grpc.ClusterServiceStub)
 EXPORTS: Final = Api(Service.RECOVERY, export_pb2_grpc.ExportServiceStub)
 NOTIFICATIONS: Final = Api(Service.RECOVERY, notification_pb2_grpc.NotificationServiceStub)
 GROUP: Final = Api(Service.CONSENSUS, consensus_pb2_grpc.GroupServiceStub)

@@ -134,6 +134,8 @@ class DiscoveryApp:
         before = {cluster_id: cluster.epoch for cluster_id, cluster in self._topology.clusters.items()}
         self._publisher.publish(self._topology.set_directory(entries, self._clock.utc_now()), urgent=True)
         for entry in entries:
+            for member in entry.forgotten:
+                self._poller.end_membership(member)
             if 0 < before.get(entry.cluster_id, entry.epoch) < entry.epoch:
                 self._probe_cluster(entry.cluster_id)
                 # The replicas are re-pointed shortly after the new primary is published.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
-from primacy.consensus.v1 import primary_pb2
+from primacy.consensus.v1 import journal_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.discovery.core.history import HistoryEvent
-from services.discovery.core.model import DirectoryEntry, PoolState, Status
+from services.discovery.core.model import DirectoryEntry, ForgottenMember, PoolState, Status
 from services.discovery.core.naming import HostName
 from services.discovery.core.selection import InstanceFilter
 from services.shared.runtime.mapping import duration_to_proto, mapping
@@ -54,15 +54,24 @@ def progress_to_response(revision: int, staleness: timedelta) -> pb.WatchTopolog
     return pb.WatchTopologyResponse(revision=revision, progress=pb.Progress(staleness=span))
 
 
-def directory_entry_from_proto(message: primary_pb2.Primary) -> DirectoryEntry:
-    """Return an entry of the primary directory."""
+_forgotten_from_proto = mapping(ForgottenMember, journal_pb2.ForgottenMember)[1]
+
+
+def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEntry:
+    """Return what discovery needs of the record of a cluster."""
+    primary, former = record.primary, {former.server_uuid for former in record.primary.former}
     return DirectoryEntry(
-        cluster_id=message.cluster_id,
-        alias=message.alias,
-        server_uuid=message.server_uuid.lower(),
-        epoch=message.epoch,
-        former_uuids=tuple(former.server_uuid.lower() for former in message.former),
-        endpoint=key_from_proto(message.endpoint) if message.endpoint else None,
+        cluster_id=primary.cluster_id,
+        alias=primary.alias,
+        server_uuid=primary.server_uuid.lower(),
+        epoch=primary.epoch,
+        former_uuids=tuple(
+            member.server_uuid.lower()
+            for member in record.members
+            if member.server_uuid in former or member.role == member.ROLE_COPYING
+        ),
+        endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,
+        forgotten=tuple(map(_forgotten_from_proto, record.forgotten)),
     )
 
 

@@ -8,10 +8,11 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from datetime import timedelta
 from typing import Any, Final, NoReturn
 
-from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
+from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
+from services.discovery.core.model import DirectoryEntry
 from services.shared.registry.client import RegistryClient
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.grpc_client import follow, resubscribe
@@ -32,10 +33,14 @@ async def follow_consensus(
         endpoint: The consensus service of this node, `host:port`.
         directory_read: Set when the app has received the directory.
     """
+    known: dict[str, DirectoryEntry] = {}
 
-    def take_primaries(message: primary_pb2.WatchPrimariesResponse, first: bool) -> None:
-        if message.changed:
-            app.set_directory([directory_entry_from_proto(primary) for primary in message.changed])
+    def take_primaries(message: journal_pb2.WatchClustersResponse, first: bool) -> None:
+        entries = map(directory_entry_from_proto, message.changed)
+        # Most changes of a record are roles that discovery does not use.
+        if changed := [entry for entry in entries if entry != known.get(entry.cluster_id)]:
+            known.update((entry.cluster_id, entry) for entry in changed)
+            app.set_directory(changed)
         directory_read.set()
 
     def take_records(message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
@@ -43,12 +48,11 @@ async def follow_consensus(
             app.note_changed(changed_in(message.changed))
 
     async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
-        directory = primary_pb2_grpc.PrimaryServiceStub(channel)
         journal = journal_pb2_grpc.JournalServiceStub(channel)
         registry = RegistryClient(channel, endpoint, _SILENCE)
 
         def primaries() -> AsyncGenerator[Any, None]:
-            return follow(directory.WatchPrimaries(primary_pb2.WatchPrimariesRequest()), endpoint, _SILENCE)
+            return follow(journal.WatchClusters(journal_pb2.WatchClustersRequest()), endpoint, _SILENCE)
 
         def records() -> AsyncGenerator[Any, None]:
             return follow(journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True)), endpoint, _SILENCE)

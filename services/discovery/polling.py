@@ -25,6 +25,7 @@ from services.discovery.core.frontier import Frontier, IgnoreFilters
 from services.discovery.core.identity import why_foreign
 from services.discovery.core.model import (
     Delta,
+    ForgottenMember,
     ProbeDepth,
     ProbeFailure,
     ProbeResult,
@@ -277,6 +278,19 @@ class Poller:
             self._drop_unseen(endpoint)
             self._first_round.discard(endpoint)
         self._check_ready()
+
+    def end_membership(self, member: ForgottenMember) -> None:
+        """Forget a server for good, also on a node that was down at the time; not if it was discovered again since."""
+        key = self._topology.endpoints.known_as(member.key)
+        was_seed, known = self._frontier.remove_seed(member.key), self._topology.instances.get(key)
+        if known is None or not known.server_uuid:
+            if was_seed:
+                self.forget(key)
+        elif (
+            known.server_uuid == member.server_uuid
+            and (known.first_seen_time or member.forget_time) <= member.forget_time
+        ):
+            self.forget(key)
 
     # Probing.
 

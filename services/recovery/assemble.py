@@ -14,6 +14,7 @@ import grpc
 from primacy.consensus.v1.audit_pb2 import AuditRecord
 from primacy.recovery.v1 import (
     agent_pb2_grpc,
+    cluster_pb2_grpc,
     health_pb2_grpc,
     node_report_pb2_grpc,
     notification_pb2_grpc,
@@ -22,6 +23,7 @@ from primacy.recovery.v1 import (
 )
 
 from services.recovery.api.agent_server import AgentRenewals, AgentServicer
+from services.recovery.api.cluster_server import CLUSTER_SERVICE_NAME, ClusterServicer
 from services.recovery.api.recovery_server import (
     ERROR_DOMAIN,
     ERRORS,
@@ -38,11 +40,14 @@ from services.recovery.api.recovery_server import (
     topology_servicer,
 )
 from services.recovery.clients.consensus_client import ConsensusClient
+from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
 from services.recovery.clients.nodes import GroupWatch, Logins
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
+from services.recovery.controller.declarations import Declarations
+from services.recovery.controller.healing import lift_blocks
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import Policies
@@ -90,7 +95,13 @@ from services.shared.runtime.telemetry import Telemetry
 log = logging.getLogger(__name__)
 
 _AGAIN_S: Final = 5.0
-_SERVICES: Final = (SERVICE_NAME, TOPOLOGY_SERVICE_NAME, NOTIFICATION_SERVICE_NAME, HEALTH_SERVICE_NAME)
+_SERVICES: Final = (
+    SERVICE_NAME,
+    TOPOLOGY_SERVICE_NAME,
+    CLUSTER_SERVICE_NAME,
+    NOTIFICATION_SERVICE_NAME,
+    HEALTH_SERVICE_NAME,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +256,8 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         def add_servicers(server: grpc.aio.Server) -> None:
             topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
             recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
+            declarations = Declarations(node, app.requests, consensus, DiscoveryClient(discovery))
+            cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(HealthServicer(health, node_state.cluster_of), server)
             node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(NodeReportServicer(group.report), server)
@@ -264,6 +277,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(durability.run),
                     *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                     apart(partial(notifier.watch, events, lost_quorum)),
+                    apart(partial(lift_blocks, node)),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),
                 ):

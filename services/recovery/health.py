@@ -28,7 +28,7 @@ from services.recovery.core.health.readiness import DryRun
 from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.plan.relocation import is_group_member
-from services.recovery.messages.convert import rehearsal_to_proto
+from services.recovery.messages.convert import pause_to_proto, rehearsal_to_proto, roles_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
@@ -246,7 +246,10 @@ class HealthMonitor:
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")
         if published:
-            health.primary = str(published.endpoint)
+            health.primary, health.partner = str(published.endpoint), published.partner
+            health.members.extend(roles_to_proto(published.members))
+        if (pause := state.pause_of(cluster_id, now)) is not None:
+            health.pause.CopyFrom(pause_to_proto(pause))
         for key, report in reports.items():
             health.agents[str(key)].CopyFrom(report)
         if primary:

@@ -16,7 +16,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.hooks import HookCall, HookOutcome, Hooks
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member
+from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step, StepKind
 from services.shared.topology.channel import BinlogPosition
@@ -138,6 +138,25 @@ class Consensus(Protocol):
         Raises:
             InvalidField, DependencyUnavailable, RecoveryUnknown: As for every decision of an operator.
         """
+
+
+class ClusterStore(Protocol):
+    """Stores what operators declare about clusters; errors as in `Consensus`."""
+
+    async def update_cluster(
+        self, fencing_token: int, entry: PublishedPrimary, update: RecordUpdate
+    ) -> PublishedPrimary:
+        """Change the record of a cluster and return it; raise `RecordChanged` if `entry` is outdated."""
+
+    async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
+        """Store the alias of a cluster in the registry; the cluster need not exist yet."""
+
+
+class Monitoring(Protocol):
+    """Discovery on all nodes."""
+
+    async def forget(self, endpoint: InstanceKey) -> bool:
+        """Stop monitoring a server; return whether it was monitored, or raise `DependencyUnavailable`."""
 
 
 SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResult]]

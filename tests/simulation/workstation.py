@@ -15,9 +15,9 @@ from google.protobuf.duration_pb2 import Duration
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1 import registry_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2, topology_pb2
+from primacy.recovery.v1 import cluster_pb2, health_pb2, policy_pb2, recovery_pb2, topology_pb2
 
-from services.ctl.client import ANALYSIS, DISCOVERY, HEALTH, RECOVERY, REGISTRY, TOPOLOGY, Api
+from services.ctl.client import ANALYSIS, CLUSTERS, DISCOVERY, HEALTH, RECOVERY, REGISTRY, TOPOLOGY, Api
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import follow
 from services.shared.runtime.status import parse_error
@@ -75,7 +75,15 @@ def call_of(line: str) -> Call | None:
         case ["discover", instance]:
             return DISCOVERY, discovery_pb2.DiscoverRequest(instance=instance)
         case ["forget", instance]:
-            return DISCOVERY, discovery_pb2.ForgetRequest(instance=instance)
+            return CLUSTERS, cluster_pb2.ForgetMembersRequest(instance=instance)
+        case ["pause", cluster, *_]:
+            return CLUSTERS, cluster_pb2.PauseClusterRequest(cluster=cluster)
+        case ["resume", cluster, *options]:
+            return CLUSTERS, cluster_pb2.ResumeClusterRequest(cluster=cluster, accept_loss="--accept-loss" in options)
+        case ["adopt", instance, *options]:
+            return CLUSTERS, cluster_pb2.AdoptPrimaryRequest(instance=instance, accept_loss="--accept-loss" in options)
+        case ["split", instance, "--name", name]:
+            return CLUSTERS, cluster_pb2.SplitClusterRequest(instance=instance, alias=name)
         case ["downtime", "begin", instance]:
             return REGISTRY, registry_pb2.BeginDowntimeRequest(instance=instance, duration=Duration(seconds=3600))
         case ["downtime", "end", instance]:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import cluster_pb2, journal_pb2, lease_pb2, primary_pb2, state_pb2
 from primacy.consensus.v1 import consensus_pb2 as pb
 
-from services.consensus.core.state.clusters import ClusterRecord
+from services.consensus.core.state.clusters import ClusterRecord, ForgottenMember
 from services.consensus.core.state.commands import (
     AcknowledgeRecoveries,
     AdoptRecovery,
@@ -318,6 +318,7 @@ def primary_to_proto(primary: PublishedPrimary, alias: str = "") -> primary_pb2.
 
 _member_from_proto = mapping(ClusterMember, cluster_pb2.ClusterMember, names={"next_try_ms": "next_try_time"})[1]
 _pause_from_proto = mapping(Pause, cluster_pb2.Pause, names={"end_ms": "end_time"})[1]
+mapping(ForgottenMember, journal_pb2.ForgottenMember, names={"forget_ms": "forget_time"})
 _cluster_to_proto = mapping(ClusterRecord, journal_pb2.ClusterRecord, names={"cluster_id": ""}, without=("primary",))[0]
 
 

@@ -135,11 +135,11 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> pb.UpdateClusterResponse:
         command = convert.update_from_proto(request)
-        await self._app.propose(command)
+        version = await self._app.ask(int, command)
         records = self._clusters([command.cluster_id])
         if not records:
             raise ClusterUnknown(command.cluster_id)
-        return pb.UpdateClusterResponse(record=records[0])
+        return pb.UpdateClusterResponse(record=records[0], applied=version == command.expected_version)
 
     async def WatchClusters(
         self, request: pb.WatchClustersRequest, context: Any

@@ -1,4 +1,4 @@
-"""`primacy topology`, `primaries`, `discover` and `forget`: the monitored servers."""
+"""`primacy topology`, `primaries` and `discover`: the monitored servers."""
 
 from __future__ import annotations
 
@@ -214,28 +214,6 @@ def discovered_lines(answers: list[NodeResult[discovery_pb2.DiscoverResponse]], 
         *(line(warn(f"{name} was not added"), f": {reason}") for name, reason in reasons.items()),
         *failed,
     ]
-
-
-@command()
-async def forget(
-    session: CommandSession, instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A monitored server.")]
-) -> Exit:
-    """Stop monitoring a server. Exit code 5 if some nodes did not respond.
-
-    The server itself is not changed. It is discovered again if other servers still report it as their source or
-    replica.
-    """
-    request = discovery_pb2.ForgetRequest(instance=parse_endpoint(instance))
-    call = DISCOVERY.call(lambda stub: stub.Forget, request, passed_on=False)
-    answers = await session.suite.every(call, await known_nodes(session.suite))
-    errors = {str(answer.node): answer.error for answer in answers if answer.error is not None}
-    if len(errors) == len(answers):
-        raise next(iter(errors.values()))
-    failed = {node: str(error) for node, error in errors.items() if error.exit_code is not Exit.NOT_FOUND}
-    message = line(strong(instance), " is still monitored by some nodes:" if failed else " is no longer monitored.")
-    lines = [message, *indent([line(bad(node), f": {error}") for node, error in failed.items()])]
-    session.show(lambda: lines, {"forgotten": instance, "errors": failed})
-    return Exit.WRONG if failed else Exit.OK
 
 
 @command()

@@ -33,6 +33,7 @@ from services.ctl.text import (
     strong,
     warn,
 )
+from services.ctl.views.cluster import unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
 
 _LISTED: Final = 5
@@ -67,7 +68,7 @@ def health_lines(
         primary = f", primary {endpoint_text(cluster.primary)}"
         lines.append(line("cluster ", strong(cluster.name), ": ", _verdict(cluster.verdict), primary))
         lines += indent([*_conditions_lines(conditions, now), *_rehearsal_lines(cluster)])
-        lines += indent([*_rebuild_lines(cluster), *_agents_lines(cluster)])
+        lines += indent([*unsettled_lines(cluster), *_rebuild_lines(cluster), *_agents_lines(cluster)])
     if is_brief:
         counts = Counter(enum_word(health_pb2.Verdict, cluster.verdict) for cluster in clusters)
         total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())

@@ -207,7 +207,7 @@ class Frontier:
         """
         self._topology = topology
         self._filters = filters
-        self._seeds = frozenset(seeds)
+        self._seeds = set(seeds)
         self._on_refused = on_refused
         self._known_first = set(topology.instances)  # Restored from the store, or requested by an operator.
         self._named_in: dict[InstanceKey, str] = {}  # The cluster whose servers reported an endpoint.
@@ -368,6 +368,12 @@ class Frontier:
 
     def is_seed(self, key: InstanceKey) -> bool:
         return key in self._seeds
+
+    def remove_seed(self, key: InstanceKey) -> bool:
+        """Stop retrying an endpoint as a seed; return whether it was one."""
+        was_seed = key in self._seeds
+        self._seeds.discard(key)
+        return was_seed
 
     def _why_not_followed(self, key: InstanceKey, named_by: Instance) -> str:
         """Return why an endpoint that an instance reports is ignored; empty = it is not.

@@ -43,7 +43,7 @@ class KnownPrimaries:
         return KnownPrimaries({**self._by_id, **{entry.cluster_id: entry for entry in entries}}.values())
 
     def cluster_of(self, server_uuid: str) -> str | None:
-        """Return the cluster of which a server is the primary, or else was the primary."""
+        """Return the cluster of which a server is the primary, or else a member without a source."""
         return self._present.get(server_uuid) or self._former.get(server_uuid)
 
     @property
@@ -76,7 +76,11 @@ def cluster_id_of(
     if votes:
         most = max(votes.values())
         return min(cluster_id for cluster_id, count in votes.items() if count == most)
-    return new_cluster_id(top_uuid or str(top))
+    cluster_id = new_cluster_id(top_uuid or str(top))
+    # The first primary of a cluster may have left it, and must not return to it by its id.
+    while top_uuid and (entry := directory.entry(cluster_id)) is not None and entry.endpoint is not None:
+        cluster_id = new_cluster_id(cluster_id)
+    return cluster_id
 
 
 class Membership:

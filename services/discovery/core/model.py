@@ -95,13 +95,24 @@ class Answers:
 
 
 @dataclass(frozen=True, slots=True)
+class ForgottenMember:
+    """A server whose membership an operator has ended."""
+
+    server_uuid: str
+    key: InstanceKey
+    forget_time: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class DirectoryEntry:
     """The entry of a cluster in the primary directory.
 
     Attributes:
         alias: Its alias; empty = none.
         epoch: Grows with each change of the primary.
-        endpoint: The endpoint of the primary; None = not published.
+        former_uuids: The members that belong to the cluster without a source: former primaries, and servers to which
+            a copy has begun.
+        endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
     """
 
     cluster_id: str
@@ -110,6 +121,7 @@ class DirectoryEntry:
     epoch: int
     former_uuids: tuple[str, ...] = ()
     endpoint: InstanceKey | None = None
+    forgotten: tuple[ForgottenMember, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

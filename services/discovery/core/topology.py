@@ -145,8 +145,10 @@ class Topology:
         return self._publish((key,), now)
 
     def _is_primary(self, instance: Instance) -> bool:
+        """Return whether an instance is a primary; a lone, unpublished server may be about to get a copy instead."""
         cluster = self.clusters.get(instance.cluster_id)
-        return cluster is not None and cluster.primary == instance.key
+        is_lone = cluster is None or (cluster.instance_count == 1 and not cluster.epoch)
+        return cluster is not None and not is_lone and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
         """Return an instance as if its reading were not outdated, if it is steady."""

@@ -18,6 +18,7 @@ from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.orchestrator import values
 from services.gateway.orchestrator.client import (
+    CLUSTERS,
     DISCOVERY,
     GROUP,
     RECOVERY,
@@ -229,12 +230,12 @@ async def _refresh(asked: Asked) -> Any:
 
 
 async def _forget(asked: Asked) -> Any:
-    await asked.client.call(DISCOVERY, "Forget", instance=asked.instance())
+    await asked.client.call(CLUSTERS, "ForgetMembers", instance=asked.instance())
     return Envelope(message="Instance forgotten")
 
 
 async def _forget_cluster(asked: Asked) -> Any:
-    await asked.client.call(DISCOVERY, "ForgetCluster", cluster=await asked.client.cluster(asked.hint))
+    await asked.client.call(CLUSTERS, "ForgetMembers", cluster=await asked.client.cluster(asked.hint))
     return Envelope(message=f"Cluster forgotten: {asked.hint}")
 
 

@@ -75,6 +75,8 @@ ERRORS: Final[ErrorTable] = {
     errors.NoActionableFinding: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_ACTIONABLE_FINDING"),
     errors.NoPromotionCandidate: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NO_PROMOTION_CANDIDATE", _refusals),
     errors.PlanRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "PLAN_REFUSED", _refusals),
+    errors.DeclarationRefused: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "DECLARATION_REFUSED"),
+    errors.LossNotAccepted: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "LOSS_NOT_ACCEPTED"),
     errors.TooLateToCancel: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "TOO_LATE_TO_CANCEL"),
     errors.RecoveryOpen: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "RECOVERY_OPEN"),
     errors.AntiFlapping: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "ANTI_FLAPPING"),

@@ -28,12 +28,13 @@ from services.recovery.core.model.errors import (
     RecoveryUnknown,
 )
 from services.recovery.core.model.finding import PublishedPrimary
-from services.recovery.core.model.member import Member
+from services.recovery.core.model.member import Member, RecordUpdate
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.messages.convert import (
     lease_from_proto,
     members_to_proto,
+    pause_to_proto,
     primary_from_proto,
     record_from_proto,
     recovery_to_proto,
@@ -175,15 +176,34 @@ class ConsensusClient:
         self, fencing_token: int, entry: PublishedPrimary, notes: Sequence[Member], removed: Sequence[str] = ()
     ) -> PublishedPrimary:
         request = journal_pb2.UpdateClusterRequest(notes=members_to_proto(notes), removed=removed)
-        return await self._update(fencing_token, entry, request)
+        return primary_from_proto((await self._update(fencing_token, entry, request)).record)
+
+    async def update_cluster(
+        self, fencing_token: int, entry: PublishedPrimary, update: RecordUpdate
+    ) -> PublishedPrimary:
+        request = journal_pb2.UpdateClusterRequest(
+            notes=members_to_proto(update.notes),
+            forgotten=update.forgotten,
+            pause=None if update.pause is None else pause_to_proto(update.pause),
+            partner=update.partner,
+        )
+        if update.resume:
+            request.resume = True
+        response = await self._update(fencing_token, entry, request)
+        if not response.applied:
+            raise RecordChanged(response.record.version, entry.version)
+        return primary_from_proto(response.record)
+
+    async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
+        request = registry_pb2.SetClusterNameRequest(cluster_id=cluster_id, alias=alias, owner=owner, force=True)
+        await _call("", self.registry.SetClusterName(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller()))
 
     async def _update(
         self, fencing_token: int, entry: PublishedPrimary, request: journal_pb2.UpdateClusterRequest
-    ) -> PublishedPrimary:
+    ) -> journal_pb2.UpdateClusterResponse:
         request.fencing_token, request.cluster_id = fencing_token, entry.cluster_id
         request.expected_version = entry.version
-        response = await _call("", self.records.UpdateCluster(request, **_within()))
-        return primary_from_proto(response.record)
+        return await _call("", self.records.UpdateCluster(request, **_within()))
 
     async def pin_server_key(self, node: str, instance: InstanceKey, fingerprint: str) -> None:
         """Pin the key of a server; raise `JournalRefused` if another one is pinned, or `JournalUnavailable`."""

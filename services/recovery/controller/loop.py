@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import uuid
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -47,6 +46,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.recovery import PREEMPTED_BY, Record
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import utc_now
+from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -246,8 +246,8 @@ class RecoveryApp:
             guard = self.node.lease.guard()
             if guard is None:
                 return
-            request_id = str(uuid.uuid5(uuid.UUID(primary.cluster_id), f"{primary.server_uuid} {primary.epoch}"))
-            published = await self.node.publish(request_id, guard.token, primary)
+            # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.
+            published = await self.node.publish(str(new_uuid()), guard.token, primary)
         facts = {"cluster": primary.cluster_id, "instance": str(primary.endpoint), "epoch": published.epoch}
         log.info("recovery.primary_published", extra=facts)
 

@@ -110,9 +110,12 @@ class RecoveryNode:
         return published
 
     def require_may_act(self) -> None:
+        self.require_lease()
+        self.policies.require()
+
+    def require_lease(self) -> None:
         leader = self.state.leadership
         if not self.may_act:
             if leader.leader and not leader.local:
                 raise NotLeader(leader.leader, leader.recovery_endpoint)
             raise NoLeader()
-        self.policies.require()

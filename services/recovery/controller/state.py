@@ -219,7 +219,10 @@ class NodeState:
                 self._versions[cluster_id] += 1
         for primary in primaries:
             known = self.primaries.get(primary.cluster_id)
-            if known is None or (known.epoch, known.version) <= (primary.epoch, primary.version):
+            if primary.is_forgotten:
+                self.publications += self.primaries.pop(primary.cluster_id, None) is not None
+                self._versions[primary.cluster_id] += 1
+            elif known is None or (known.epoch, known.version) <= (primary.epoch, primary.version):
                 self.publications += known is None or _announced(known) != _announced(primary)
                 self._versions[primary.cluster_id] += known != primary
                 self.primaries[primary.cluster_id] = primary

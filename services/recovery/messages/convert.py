@@ -330,8 +330,13 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
         members=tuple(map(_member_from_proto, message.members)),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         partner=message.partner,
-        forgotten=frozenset(message.forgotten),
+        forgotten=frozenset(server.server_uuid for server in message.forgotten),
     )
+
+
+def roles_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:
+    """Return members for clients, without the fields that only the decision needs."""
+    return [_member_to_proto(replace(member, process=0, position="")) for member in members]
 
 
 def members_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:

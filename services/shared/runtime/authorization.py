@@ -170,7 +170,7 @@ _NAMING_TARGETS: Final = frozenset(
     {
         *("StartRecovery", "StartFailover", "StartSwitchover", "StartRejoin", "Acknowledge"),
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
-        *("SetSite", "DeleteSite"),
+        *("SetSite", "DeleteSite", "PauseCluster", "ResumeCluster", "AdoptPrimary", "SetPartner"),
     }
 )
 """Methods whose requests name all that they change; so do those of `TopologyService`."""

@@ -64,6 +64,9 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "StartRecovery StartFailover StartSwitchover StartRejoin CancelRecovery Acknowledge",
         _A: "StartRebuild",
     },
+    "primacy.recovery.v1.ClusterService": {
+        _O: "PauseCluster ResumeCluster AdoptPrimary SplitCluster SetPartner ForgetMembers",
+    },
     "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth"},
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},

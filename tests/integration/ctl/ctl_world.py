@@ -20,6 +20,8 @@ from primacy.consensus.v1 import (
 )
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.recovery.v1 import (
+    cluster_pb2,
+    cluster_pb2_grpc,
     health_pb2,
     health_pb2_grpc,
     policy_pb2,
@@ -110,9 +112,6 @@ def _discovery(node: FakeNode, server: GrpcServer) -> None:
         async def Discover(self, request: Any, _: Any) -> discovery_pb2.DiscoverResponse:
             return node.answer("Discover", request)  # type: ignore[no-any-return]
 
-        async def Forget(self, request: Any, _: Any) -> discovery_pb2.ForgetResponse:
-            return node.answer("Forget", request)  # type: ignore[no-any-return]
-
         async def GetTopology(self, request: Any, _: Any) -> discovery_pb2.GetTopologyResponse:
             return node.answer("GetTopology", request)  # type: ignore[no-any-return]
 
@@ -200,11 +199,12 @@ def _recovery(node: FakeNode, server: GrpcServer) -> None:
 
     health_pb2_grpc.add_HealthServiceServicer_to_server(Health(), server.grpc)  # type: ignore[abstract]
     recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(Servicer(), server.grpc)  # type: ignore[abstract]
-    topology_pb2_grpc.add_TopologyServiceServicer_to_server(_changes(node), server.grpc)
+    topology_pb2_grpc.add_TopologyServiceServicer_to_server(_all_methods(node, topology_pb2.DESCRIPTOR), server.grpc)
+    cluster_pb2_grpc.add_ClusterServiceServicer_to_server(_all_methods(node, cluster_pb2.DESCRIPTOR), server.grpc)
 
 
-def _changes(node: FakeNode) -> Any:
-    """Return a servicer of all that `TopologyService` has."""
+def _all_methods(node: FakeNode, file: Any) -> Any:
+    """Return a servicer of the only service in a proto file."""
 
     def method(name: str) -> Any:
         async def call(request: Any, _: Any) -> Any:
@@ -213,7 +213,8 @@ def _changes(node: FakeNode) -> Any:
 
         return call
 
-    names = topology_pb2.DESCRIPTOR.services_by_name["TopologyService"].methods_by_name
+    (service,) = file.services_by_name.values()
+    names = service.methods_by_name
     return SimpleNamespace(**{name: method(name) for name in names})
 
 

@@ -17,7 +17,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
+from primacy.recovery.v1 import cluster_pb2, health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, InvalidField, NoLeader, NotLeader
@@ -505,13 +505,14 @@ async def test_discover_tells_every_member_and_exits_with_5_when_one_did_not_hea
     assert f"{gone}: discovery at {gone}: does not respond" in done.out
 
 
-async def test_forget_tells_every_member_and_is_refused_where_nobody_knows_the_server() -> None:
-    async with one_node(Forget=discovery_pb2.ForgetResponse()) as node:
+async def test_forget_shows_its_effect_and_is_refused_for_an_unknown_server() -> None:
+    forgotten = cluster_pb2.Declaration(effects=["p:3306 is no longer monitored"])
+    async with one_node(ForgetMembers=cluster_pb2.ForgetMembersResponse(declaration=forgotten)) as node:
         done = await ask(node, "forget", "p:3306")
-        node.answers["Forget"] = InstanceUnknown("p:3306")
+        node.answers["ForgetMembers"] = InstanceUnknown("p:3306")
         refused = await ask(node, "forget", "p:3306")
 
-    assert (done.code, done.out) == (0, "p:3306 is no longer monitored.\n")
+    assert (done.code, done.out) == (0, "p:3306 is no longer monitored\n")
     assert (refused.code, refused.out) == (3, "")
     assert "unknown instance p:3306" in refused.err
 

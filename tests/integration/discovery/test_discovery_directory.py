@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
-from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc, primary_pb2, primary_pb2_grpc
+from primacy.consensus.v1 import cluster_pb2, journal_pb2, journal_pb2_grpc, primary_pb2
 
 from tests.integration.discovery.conftest import StartDiscovery
 from tests.integration.discovery.discovery_world import Watch
@@ -19,12 +19,12 @@ CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
 SLOW = {"POLL": "30s", "PRIMARY_POLL": "30s"}
 
 
-class FakeDirectory(primary_pb2_grpc.PrimaryServiceServicer, journal_pb2_grpc.JournalServiceServicer):
+class FakeDirectory(journal_pb2_grpc.JournalServiceServicer):
     """Streams what the test says, and progress in between."""
 
     def __init__(self) -> None:
-        self._primaries: list[primary_pb2.Primary] = []
-        self._queues: set[asyncio.Queue[primary_pb2.WatchPrimariesResponse]] = set()
+        self._primaries: list[journal_pb2.ClusterRecord] = []
+        self._queues: set[asyncio.Queue[journal_pb2.WatchClustersResponse]] = set()
         self._ended: asyncio.Queue[journal_pb2.RecoveryRecord] = asyncio.Queue()
         self._server: grpc.aio.Server | None = None
         self.port = 0
@@ -32,7 +32,6 @@ class FakeDirectory(primary_pb2_grpc.PrimaryServiceServicer, journal_pb2_grpc.Jo
     async def start(self) -> None:
         """Listen, on the same port as before."""
         self._server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        primary_pb2_grpc.add_PrimaryServiceServicer_to_server(self, self._server)
         journal_pb2_grpc.add_JournalServiceServicer_to_server(self, self._server)
         self.port = self._server.add_insecure_port(f"127.0.0.1:{self.port}")
         await self._server.start()
@@ -51,9 +50,11 @@ class FakeDirectory(primary_pb2_grpc.PrimaryServiceServicer, journal_pb2_grpc.Jo
             epoch=epoch,
             former=former or (),
         )
-        self._primaries = [primary]
+        uuids = (instance.server_uuid, *(server.server_uuid for server in primary.former))
+        members = [cluster_pb2.ClusterMember(server_uuid=uuid) for uuid in uuids]
+        self._primaries = [journal_pb2.ClusterRecord(primary=primary, members=members)]
         for queue in self._queues:
-            queue.put_nowait(primary_pb2.WatchPrimariesResponse(changed=[primary]))
+            queue.put_nowait(journal_pb2.WatchClustersResponse(changed=self._primaries))
 
     def end_recovery_at(self, instance: LabInstance) -> None:
         """Write down that a recovery has ended that changed a server."""
@@ -69,17 +70,17 @@ class FakeDirectory(primary_pb2_grpc.PrimaryServiceServicer, journal_pb2_grpc.Jo
             except TimeoutError:
                 yield journal_pb2.WatchRecordsResponse()
 
-    async def WatchPrimaries(self, request: Any, context: Any) -> AsyncIterator[primary_pb2.WatchPrimariesResponse]:
+    async def WatchClusters(self, request: Any, context: Any) -> AsyncIterator[journal_pb2.WatchClustersResponse]:
         """Stream."""
-        queue: asyncio.Queue[primary_pb2.WatchPrimariesResponse] = asyncio.Queue()
+        queue: asyncio.Queue[journal_pb2.WatchClustersResponse] = asyncio.Queue()
         self._queues.add(queue)
         try:
-            yield primary_pb2.WatchPrimariesResponse(changed=self._primaries)
+            yield journal_pb2.WatchClustersResponse(changed=self._primaries)
             while True:
                 try:
                     yield await asyncio.wait_for(queue.get(), 0.5)
                 except TimeoutError:
-                    yield primary_pb2.WatchPrimariesResponse()
+                    yield journal_pb2.WatchClustersResponse()
         finally:
             self._queues.discard(queue)
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from services.consensus.core.state import commands
-from services.consensus.core.state.clusters import ClusterRecord, ClusterRecords
+from services.consensus.core.state.clusters import ClusterRecord, ClusterRecords, ForgottenMember
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, Role
 from services.shared.topology.key import InstanceKey
@@ -23,7 +23,7 @@ def note(
     """Add, replace or remove members of a cluster, if it has an entry."""
     with _records(entries) as records:
         version = records.get(cluster_id).version
-        records.update(1, commands.UpdateCluster(1, cluster_id, version, tuple(map(_stored, notes)), tuple(removed)))
+        records.update(1, 0, commands.UpdateCluster(1, cluster_id, version, tuple(map(_stored, notes)), tuple(removed)))
 
 
 def publish(entries: dict[str, PublishedPrimary], primary: PublishedPrimary, notes: Sequence[Member] = ()) -> None:
@@ -39,7 +39,12 @@ def publish(entries: dict[str, PublishedPrimary], primary: PublishedPrimary, not
 def _records(entries: dict[str, PublishedPrimary]) -> Iterator[ClusterRecords]:
     records = ClusterRecords(
         ClusterRecord(
-            cluster_id, entry.version, tuple(map(_stored, entry.members)), None, entry.partner, tuple(entry.forgotten)
+            cluster_id,
+            entry.version,
+            tuple(map(_stored, entry.members)),
+            None,
+            entry.partner,
+            tuple(ForgottenMember(uuid, "", 0) for uuid in sorted(entry.forgotten)),
         ).to_row()
         for cluster_id, entry in entries.items()
     )
@@ -51,7 +56,7 @@ def _records(entries: dict[str, PublishedPrimary]) -> Iterator[ClusterRecords]:
             version=record.version,
             members=tuple(map(_member, record.members)),
             partner=record.partner,
-            forgotten=frozenset(record.forgotten),
+            forgotten=frozenset(server.server_uuid for server in record.forgotten),
         )
 
 

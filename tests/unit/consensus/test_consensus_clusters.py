@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from services.consensus.core.errors import Paused
-from services.consensus.core.state.clusters import MAX_FORGOTTEN
+from services.consensus.core.state.clusters import MAX_FORGOTTEN, ForgottenMember
 from services.consensus.core.state.commands import (
     CloseRecovery,
     ClusterMember,
@@ -110,12 +110,16 @@ def test_update_needs_the_current_version_and_lease_and_does_not_wake_applicatio
 def test_primary_is_forgotten_only_with_its_cluster_and_the_list_is_bounded() -> None:
     group = Group(member("a", Role.REPLICA), member("b", Role.REPLICA))
     group.update(forgotten=("p", "a"))
-    assert (group.roles(), group.machine.clusters.get("c1").forgotten) == ({"b": "REPLICA", "p": "PRIMARY"}, ("a",))
+    assert group.roles() == {"b": "REPLICA", "p": "PRIMARY"}
+    assert group.machine.clusters.get("c1").forgotten == (ForgottenMember("a", "a:3306", group.now_ms),)
     group.update(member("a", Role.REPLICA))
     assert not group.machine.clusters.get("c1").forgotten
+    group.update(*(member(str(number), Role.REPLICA) for number in range(MAX_FORGOTTEN)))
     group.update(forgotten=(*map(str, range(MAX_FORGOTTEN)), "a", "b", "p"))
     forgotten = group.machine.clusters.get("c1").forgotten
-    assert (group.roles(), len(forgotten), forgotten[-1]) == ({}, MAX_FORGOTTEN, "p")
+    assert (group.roles(), len(forgotten), forgotten[-1].server_uuid) == ({}, MAX_FORGOTTEN, "p")
+    group.publish("a", recovery_id="")
+    assert group.roles() == {"a": "PRIMARY"}
 
 
 def test_notes_of_a_recovery_take_effect_with_its_writes_and_only_once() -> None:

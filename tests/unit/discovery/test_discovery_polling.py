@@ -9,7 +9,15 @@ from operator import attrgetter
 
 import pytest
 
-from services.discovery.core.model import Answers, Delta, DirectoryEntry, Limits, ProbeDepth, ProbeResult
+from services.discovery.core.model import (
+    Answers,
+    Delta,
+    DirectoryEntry,
+    ForgottenMember,
+    Limits,
+    ProbeDepth,
+    ProbeResult,
+)
 from services.discovery.core.schedule import LONG_S, Pool, Rank, Slot
 from services.discovery.core.topology import Topology
 from services.discovery.polling import MOST_ROUTINE
@@ -304,6 +312,20 @@ def test_published_primary_that_only_other_nodes_know_is_followed_until_it_is_fo
                 watched.poller.forget(key(name))
             await asyncio.sleep(60)
             assert set(watched.topology.instances) == {key("mine")}
+
+    run_virtually(scenario())
+
+
+def test_ended_membership_drops_a_server_and_a_seed_unless_it_was_discovered_later() -> None:
+    async def scenario() -> None:
+        async with Watched(instance("p"), instance("gone"), instance("back"), instance("dead")) as watched:
+            del watched.prober.answers[key("dead")]
+            await asyncio.sleep(20)
+            for name, forget_s in (("gone", 10), ("dead", 10), ("back", -10)):
+                watched.poller.end_membership(ForgottenMember(uuid(name), key(name), at(forget_s)))
+            await asyncio.sleep(60)
+            assert set(watched.topology.instances) == {key("p"), key("back")}
+            assert not watched.poller.status().trying
 
     run_virtually(scenario())
 

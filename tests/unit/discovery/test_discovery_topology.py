@@ -134,6 +134,13 @@ def test_directory_gives_the_id_that_all_nodes_share() -> None:
     assert topology.instances[key("p")].cluster_id == "shared"
 
 
+def test_first_primary_that_has_left_its_cluster_does_not_return_by_the_id() -> None:
+    topology = topology_of(instance("r1"))
+    topology.set_directory([DirectoryEntry(P_CLUSTER, "shop", uuid("r1"), 2, endpoint=key("r1"))], at(10))
+    topology.apply(result(instance("p"), at_s=11))
+    assert topology.instances[key("r1")].cluster_id == P_CLUSTER != topology.instances[key("p")].cluster_id
+
+
 def test_of_several_tops_the_published_one_is_the_primary() -> None:
     topology = topology_of(P, R1)
     topology.apply(result(instance("r1"), at_s=10))
@@ -442,7 +449,13 @@ def test_rewind_of_a_primary_is_recorded(after: Instance, lost: str | None) -> N
 
 
 def test_rewind_without_gtids_shows_as_a_shorter_file() -> None:
-    topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=""))
+    topology = topology_of(replace(running(P, 0, 100, 2, 10), executed_gtid_set=""), R1)
     end = BinlogPosition("binlog.000002", 7)
     topology.apply(result(replace(running(P, 60, 5, 3, 12), executed_gtid_set="", truncated_log_end=end), at_s=60))
     assert topology.instances[P.key].rewind is not None
+
+
+def test_lone_server_that_gets_a_copy_has_not_rewound() -> None:
+    topology = topology_of(running(P, 0, 100, 2, 10))
+    topology.apply(result(replace(running(P, 60, 5, 1, 12), executed_gtid_set=f"{uuid('donor')}:1-9"), at_s=60))
+    assert topology.instances[P.key].rewind is None

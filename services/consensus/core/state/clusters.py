@@ -23,14 +23,22 @@ _KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, R
 """Roles that keep a server from taking writes. An outdated one is harmless, and no reading could replace it."""
 
 
+class ForgottenMember(Struct, frozen=True, array_like=True):
+    """A server whose membership an operator has ended at `forget_ms` (T4)."""
+
+    server_uuid: str
+    endpoint: str
+    forget_ms: int
+
+
 class ClusterRecord(Struct, frozen=True, array_like=True):
     """What is stored about a cluster beside its primary.
 
     Attributes:
         version: Increases with every change of the record or of the cluster's primary; 0 = there is no record.
-        members: By endpoint. Empty: the cluster was forgotten, or its servers have joined others.
+        members: By endpoint. Empty: the cluster was forgotten.
         partner: Server UUID of the declared co-primary; empty = none.
-        forgotten: Server UUIDs whose membership an operator has ended, oldest first, at most `MAX_FORGOTTEN`.
+        forgotten: Oldest first, at most `MAX_FORGOTTEN`.
     """
 
     cluster_id: str
@@ -38,7 +46,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     members: tuple[ClusterMember, ...] = ()
     pause: Pause | None = None
     partner: str = ""
-    forgotten: tuple[str, ...] = ()
+    forgotten: tuple[ForgottenMember, ...] = ()
 
     @property
     def primary_uuid(self) -> str:
@@ -83,7 +91,7 @@ class ClusterRecords:
             return ()
         return self._store(index, self._with_notes(self._records[cluster_id], notes))
 
-    def update(self, index: int, command: UpdateCluster) -> tuple[Change, ...]:
+    def update(self, index: int, now_ms: int, command: UpdateCluster) -> tuple[Change, ...]:
         """Change an existing record, if it has the expected version."""
         record = self._records.get(command.cluster_id)
         if record is None or record.version != command.expected_version:
@@ -91,10 +99,14 @@ class ClusterRecords:
         ended = {*command.removed, *command.forgotten}
         if any(member.server_uuid not in ended for member in record.members):  # The primary leaves last.
             ended.discard(record.primary_uuid)
-        forgotten = dict.fromkeys((*record.forgotten, *(uuid for uuid in command.forgotten if uuid in ended)))
+        forgotten = (
+            ForgottenMember(member.server_uuid, member.endpoint, now_ms)
+            for member in record.members
+            if member.server_uuid in ended and member.server_uuid in command.forgotten
+        )
         record = replace(
             record,
-            forgotten=tuple(forgotten)[-MAX_FORGOTTEN:],
+            forgotten=(*record.forgotten, *forgotten)[-MAX_FORGOTTEN:],
             pause=record.pause if command.pause is UNSET else command.pause,
             partner=record.partner if command.partner is UNSET else command.partner,
         )
@@ -134,7 +146,7 @@ class ClusterRecords:
         return replace(
             record,
             members=tuple(sorted(members.values(), key=lambda member: (member.endpoint, member.server_uuid))),
-            forgotten=tuple(uuid for uuid in record.forgotten if uuid not in members),
+            forgotten=tuple(server for server in record.forgotten if server.server_uuid not in members),
         )
 
     def _store(self, index: int, record: ClusterRecord, *, always: bool = False) -> tuple[Change, ...]:

@@ -10,8 +10,8 @@ instance until the step has an outcome. The adopting recovery records this outco
 killed the old sessions (F10).
 
 A stop is recorded by a recovery that has lost its lease (F8). It is the only write that an old token permits, because
-it has no effect on other writes. An acknowledgement comes from an operator and needs no token: an acknowledged recovery
-blocks no other.
+it has no effect on other writes. An acknowledgement needs no token, since operators make it too: an
+acknowledged recovery blocks no other.
 """
 
 from __future__ import annotations

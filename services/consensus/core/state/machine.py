@@ -266,7 +266,8 @@ class Machine:
             case AdoptRecovery():
                 return self.journal.adopt(index, command)
             case UpdateCluster():
-                return self.clusters.update(index, command), None
+                version = self.clusters.get(command.cluster_id).version
+                return self.clusters.update(index, now_ms, command), version
         # A refused or repeated write changes no rows, and must not change a role either.
         if changes and command.notes and (recovery := self.journal.get(command.recovery_id)) is not None:
             changes += self.clusters.note(index, recovery.cluster_id, command.notes)
@@ -294,6 +295,8 @@ class Machine:
             return (), known
         if not self.leases.is_live(RECOVERY_LEASE, command.fencing_token):
             return (), self._stale(command.fencing_token)
+        if not self.clusters.get(command.cluster_id).members and (forgotten := self.directory.get(command.cluster_id)):
+            command = replace(command, replaced_epoch=forgotten.epoch)  # For recovery, the cluster is not published.
         changes, primary = self.directory.publish(index, now_ms, command)
         if not is_same_server(primary, command):
             return (), primary

@@ -309,10 +309,18 @@ export const discover = (name) =>
 export const forget = (name) =>
   begin({
     title: `Forget ${name}`,
-    text: 'It is no longer monitored. The server itself is not changed.',
+    text: 'It is no longer a member of its cluster, and is not monitored. The server itself is not changed.',
     verb: 'Forget it',
     isRisky: true,
-    run: () => call('DiscoveryService/Forget', { instance: name }),
+    run: ({ reason }) => call('ClusterService/ForgetMembers', { instance: name, reason }),
+  });
+
+export const resume = (name) =>
+  begin({
+    title: `Resume ${name}`,
+    text: 'Its only writable member is recorded as the primary, and automatic recovery is on again.',
+    verb: 'Resume it',
+    run: ({ reason }) => call('ClusterService/ResumeCluster', { cluster: name, reason }),
   });
 
 export const deleteServerKey = (name) =>

@@ -42,6 +42,7 @@ const PACKAGES = {
   DiscoveryService: 'discovery',
   AnalysisService: 'analysis',
   RecoveryService: 'recovery',
+  ClusterService: 'recovery',
   TopologyService: 'recovery',
   GroupService: 'consensus',
   RegistryService: 'consensus',

@@ -159,6 +159,7 @@ function role(name, server, cluster) {
   if (name === cluster.primary) return server.readOnly ? 'primary, read-only' : 'primary';
   if (server.readOnly === false && !server.down) return 'writable';
   if (server.groupRole) return server.groupRole;
+  if (cluster.health?.roles?.[name]) return cluster.health.roles[name];
   return isReplica(server) ? '' : 'no source';
 }
 

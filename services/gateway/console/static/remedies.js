@@ -55,6 +55,7 @@ const commands = (cluster, failed) => [
   [`relocate ${SERVER} --below ${SERVER}`, (name, source) => [`Move ${name} below ${source}`, () => actions.relocate(name, source)]],
   [`read-only ${SERVER} (on|off)`, (name, value) => [`Make ${name} ${value === 'on' ? 'read-only' : 'writable'}`, () => actions.setReadOnly(name, value === 'on')]],
   [`semi-sync ${SERVER} --(source|replica) (on|off)`, (name, side, value) => [`Switch semi-sync ${value} at ${name}`, () => actions.setSemiSync(name, side, value)]],
+  onTarget(`resume ${NAME}`, 'Resume', actions.resume),
   onTarget(`downtime begin ${NAME}`, 'Begin a downtime of', actions.beginDowntime),
   onTarget(`downtime end ${NAME}`, 'End the downtime of', actions.endDowntime),
   onTarget(`policy set ${NAME} --mode (act|advise|observe)`, 'Change the policy of', actions.setMode),

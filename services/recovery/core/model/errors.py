@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
+from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.errors import DomainError
 
 
@@ -64,6 +65,41 @@ class PlanRefused(DomainError):
 
     def facts(self) -> dict[str, str]:
         return {"instance": self.instance, "refusal": self.refusal.name}
+
+
+@dataclass
+class DeclarationRefused(DomainError):
+    """The servers contradict what an operator declares about a cluster; the reason includes the remedy."""
+
+    reason: str
+
+    def __str__(self) -> str:
+        return self.reason
+
+
+@dataclass
+class LossNotAccepted(DomainError):
+    """A server was not recorded as the primary, because it lacks transactions of other members.
+
+    Attributes:
+        abandoned: The transactions by endpoint; empty = not known.
+        stopped: The servers that the request has already made read-only.
+    """
+
+    instance: str
+    abandoned: dict[str, str]
+    stopped: str = ""
+
+    def __str__(self) -> str:
+        lacking = ", and ".join(
+            f"lacks {abbreviated(gtid_set)} of {holder}" if gtid_set else f"could not be compared with {holder}"
+            for holder, gtid_set in self.abandoned.items()
+        )
+        state = f"{self.stopped} is now read-only" if self.stopped else "nothing was changed"
+        return f"{self.instance} {lacking}; {state}; --accept-loss gives up these transactions"
+
+    def facts(self) -> dict[str, str]:
+        return {"instance": self.instance}
 
 
 @dataclass

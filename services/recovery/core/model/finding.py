@@ -124,7 +124,7 @@ class PublishedPrimary:
     Attributes:
         log_index: Log index of the entry: larger is newer, across all clusters; 0 = not known.
         version: Increases with every change of the primary, the members, the pause or the partner.
-        members: Including the primary, by endpoint. Empty: the cluster was forgotten, or has joined another one.
+        members: Including the primary, by endpoint.
         partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
         forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
     """
@@ -146,6 +146,11 @@ class PublishedPrimary:
 
     def member(self, server_uuid: str) -> Member | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)
+
+    @property
+    def is_forgotten(self) -> bool:
+        """Whether an operator has forgotten the whole cluster, which then counts as not published."""
+        return self.server_uuid in self.forgotten and not self.members
 
     def is_paused(self, now: datetime) -> bool:
         return self.pause is not None and self.pause.is_active(now)

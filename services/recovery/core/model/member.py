@@ -53,3 +53,14 @@ class Pause:
 
     def is_active(self, now: datetime) -> bool:
         return self.end_time is None or now < self.end_time
+
+
+@dataclass(frozen=True, slots=True)
+class RecordUpdate:
+    """What an operator changes in the record of a cluster; fields as in `UpdateClusterRequest`, None = unchanged."""
+
+    notes: tuple[Member, ...] = ()
+    forgotten: tuple[str, ...] = ()
+    pause: Pause | None = None
+    resume: bool = False
+    partner: str | None = None

@@ -34,6 +34,7 @@ from services.recovery.core.positions import applied_all, by_position, channel_f
 from services.recovery.core.replicate_from import configured_delay, why_not_replicate_from
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 NO_LOSS = Loss(
     LossState.PROVEN_NONE,
@@ -44,14 +45,14 @@ NO_LOSS = Loss(
 Obstacle = tuple[PlanRefusal, str]
 
 
-def why_no_primary(situation: Situation) -> Obstacle | None:
-    """Return why an instance is not the only primary of its cluster; None if it is.
+def why_no_primary(situation: Situation, besides: InstanceKey | None = None) -> Obstacle | None:
+    """Return why an instance is not the only primary of its cluster, apart from `besides`; None if it is.
 
     Besides the server in the directory, a server does not count as primary if it does not respond, or if it is
     read-only and has no channel: a failed primary stays in its cluster without a source until it rejoins or is
     forgotten.
     """
-    members = list(situation.snapshot.members(situation.cluster_id))
+    members = [member for member in situation.snapshot.members(situation.cluster_id) if member.key != besides]
     if situation.failed not in situation.snapshot.instances and situation.direct_replicas:
         members.append(situation.primary)  # Known only as the source of its replicas.
     cluster = situation.snapshot.clusters.get(situation.cluster_id)
@@ -102,7 +103,11 @@ def why_not_forced(situation: Situation) -> Obstacle | None:
 def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
     choice = choose_candidate(situation.primary, situation.replicas, situation.policy)
-    obstacle = why_no_primary(situation) or _why_not_healthy(situation)
+    partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
+    obstacle = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
+    if partner is not None:
+        obstacle = obstacle or _why_not_in_pair(situation, partner)
+        situation = replace(situation, target=partner.key)
     if obstacle is not None:
         return refused(situation, choice.candidates, *obstacle)
     targets, obstacle = _targets(situation, choice)
@@ -113,6 +118,23 @@ def plan_switchover(situation: Situation) -> Plan:
         obstacle = obstacle or problem  # The reason for the best replica is the most useful one.
     assert obstacle is not None
     return refused(situation, choice.candidates, *obstacle)
+
+
+def _why_not_in_pair(situation: Situation, partner: Instance) -> Obstacle | None:
+    """Return why two co-primaries cannot exchange their roles. Both keep their channels, so no other is promoted."""
+    primary = situation.primary
+    if situation.target not in (None, partner.key):
+        remedy = f"switch over to that one, or end the pair with `primacy replication reset {primary.key}`"
+        return PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} has the co-primary {partner.key}: {remedy}"
+    if partner.read_only is not True or partner.takes_writes:
+        remedy = f"`primacy read-only {partner.key} on` makes it passive"
+        return PlanRefusal.PRIMARY_NOT_UNIQUE, f"the co-primary {partner.key} may take writes too; {remedy}"
+    if by_position(primary, partner.key) or by_position(partner, primary.key) or not situation.start_replication:
+        return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
+    if not primary.replicating:
+        remedy = f"`primacy replication start {primary.key}`"
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not replicate from its co-primary: {remedy}"
+    return None
 
 
 def _why_not_healthy(situation: Situation) -> Obstacle | None:

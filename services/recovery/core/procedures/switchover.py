@@ -45,6 +45,8 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         yield from _preflight_and_choose(run)
     primary, target = run.old_primary, run.successor
     catch_up, block_time = await_step(target, primary.key), None
+    # Co-primaries keep their channels. The one that a demotion configures does not make two servers a pair.
+    is_pair = target.key in primary.sources and run.recovery.last_step(StepKind.DEMOTE) is None
 
     # A former leader may have reached the promotion. It continues there, unless the primary has been reopened since.
     if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
@@ -53,8 +55,8 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
 
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
-        if not run.is_done(StepKind.DEMOTE):
-            steps = catch_up, demote_step(primary, target)
+        if not run.is_done(StepKind.DEMOTE) and run.recovery.last_step(StepKind.BLOCK) is None:
+            steps = (catch_up,) if is_pair else (catch_up, demote_step(primary, target))
             results = yield Together(steps, target=primary.executed_gtid_set, keeps_up=True)
             for step, result in zip(steps, results, strict=True):
                 if not result.done:
@@ -76,8 +78,8 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         assert isinstance(reached, ApplierResult)
         run.update(promotion_position=reached.promotion_position)
 
-    # 5. Promote. The channel that the primary has been given does not make the two servers co-primaries.
-    promoted = yield from execute(promotion_step(run, replace(primary, channels=())))
+    # 5. Promote.
+    promoted = yield from execute(promotion_step(run, primary if is_pair else replace(primary, channels=())))
     if not promoted.done:
         raise Abort(f"{target.key} could not be promoted: {promoted.error}")
     writable_for = promoted.since if isinstance(promoted, PromoteResult) else None

@@ -1,0 +1,152 @@
+"""`primacy members`, `pause`, `resume`, `adopt`, `split`, `partner` and `forget`: the record of a cluster."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import typer
+from primacy.recovery.v1 import cluster_pb2 as pb
+from primacy.recovery.v1 import health_pb2
+
+from services.ctl.arguments import ExpectEpochOption, PlanOption, ReasonOption, parse_endpoint, parse_optional_span
+from services.ctl.client import CLUSTERS, HEALTH, expected_epoch
+from services.ctl.session import CommandSession, command, requester
+from services.ctl.views.cluster import declaration_lines, members_lines
+
+ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
+AcceptLossOption = Annotated[
+    bool, typer.Option("--accept-loss", help="Give up transactions that the new primary lacks; --plan lists them.")
+]
+
+partner = typer.Typer(help="Declare that two servers of a cluster are meant to be co-primaries.", no_args_is_help=True)
+
+
+async def _declare(session: CommandSession, request: Any) -> None:
+    method = request.DESCRIPTOR.name.removesuffix("Request")
+    response: Any = await session.suite.leader(CLUSTERS.call(lambda stub: getattr(stub, method), request))
+    session.show(lambda: declaration_lines(response.declaration, is_plan=request.validate_only), response.declaration)
+
+
+@command()
+async def members(session: CommandSession, cluster: ClusterArgument) -> None:
+    """Show the role that the record of a cluster gives each member, and whether the cluster is paused."""
+    request = health_pb2.GetHealthRequest(cluster=cluster)
+    health = (await session.suite.leader(HEALTH.call(lambda stub: stub.GetHealth, request))).clusters[0]
+    record = health_pb2.ClusterHealth(
+        cluster_id=health.cluster_id,
+        name=health.name,
+        primary=health.primary,
+        members=health.members,
+        pause=health.pause if health.HasField("pause") else None,
+        partner=health.partner,
+    )
+    session.show(lambda: members_lines(record), record)
+
+
+@command(timeout="10s")
+async def pause(
+    session: CommandSession,
+    cluster: ClusterArgument,
+    reason: Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the record.")],
+    duration: Annotated[
+        str, typer.Option("--for", "--duration", metavar="DURATION", help="Default: until `primacy resume`.")
+    ] = "",
+) -> None:
+    """Stop all automatic work in a cluster, to change its roles by hand.
+
+    No server is failed over, fenced, reopened or rejoined, unless you request it. Monitoring continues, and the status
+    is a warning. If the pause expires, the recorded roles apply again; only `primacy resume` records your changes.
+    """
+    span = parse_optional_span(duration)
+    await _declare(session, pb.PauseClusterRequest(cluster=cluster, duration=span, owner=requester(), reason=reason))
+
+
+@command(timeout="30s")
+async def resume(
+    session: CommandSession,
+    cluster: ClusterArgument,
+    accept_loss: AcceptLossOption = False,
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """End the pause of a cluster, and record its only writable member as the primary.
+
+    Exit code 1 if several members are writable, or if the new primary lacks transactions of another member.
+    """
+    request = pb.ResumeClusterRequest(cluster=cluster, accept_loss=accept_loss, reason=reason, validate_only=plan)
+    await _declare(session, request)
+
+
+@command(timeout="60s")
+async def adopt(
+    session: CommandSession,
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A writable member without a running source.")],
+    accept_loss: AcceptLossOption = False,
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+    expect_epoch: ExpectEpochOption = None,
+) -> None:
+    """Declare a server that was promoted by hand the primary of its cluster.
+
+    The present primary is made read-only first. The other members then rejoin below the new primary, except those with
+    transactions that it lacks. Hooks are not called. Exit code 1 if there are such transactions, unless you accept
+    their loss.
+    """
+    request = pb.AdoptPrimaryRequest(
+        instance=parse_endpoint(instance), accept_loss=accept_loss, owner=requester(), reason=reason, validate_only=plan
+    )
+    request.expected_epoch = await expected_epoch(session.suite, request.instance, expect_epoch)
+    await _declare(session, request)
+
+
+@command(timeout="30s")
+async def split(
+    session: CommandSession,
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member without a source.")],
+    name: Annotated[str, typer.Option("--name", metavar="NEW", help="Name of the new cluster.")],
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """Make a server and the replicas below it a cluster of their own. No server is changed."""
+    request = pb.SplitClusterRequest(
+        instance=parse_endpoint(instance), alias=name, owner=requester(), reason=reason, validate_only=plan
+    )
+    await _declare(session, request)
+
+
+@command(partner, "set", timeout="10s")
+async def set_partner(
+    session: CommandSession,
+    instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A direct replica of the primary.")],
+    reason: ReasonOption = "",
+) -> None:
+    """Declare the co-primary of a cluster. It is not fenced if it is writable. No server is changed."""
+    endpoint = parse_endpoint(instance)
+    await _declare(session, pb.SetPartnerRequest(cluster=endpoint, instance=endpoint, reason=reason))
+
+
+@command(partner, "clear", timeout="10s")
+async def clear_partner(session: CommandSession, cluster: ClusterArgument, reason: ReasonOption = "") -> None:
+    """Declare that a cluster has no co-primary."""
+    await _declare(session, pb.SetPartnerRequest(cluster=cluster, reason=reason))
+
+
+@command(timeout="30s")
+async def forget(
+    session: CommandSession,
+    name: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A server; with --cluster, a cluster.")],
+    whole_cluster: Annotated[bool, typer.Option("--cluster", help="Forget all servers of the cluster.")] = False,
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
+) -> None:
+    """End the membership of a server, and stop monitoring it, even if it is a seed.
+
+    The server itself is not changed. `primacy discover` adds it again. Exit code 1 if it still replicates from its
+    cluster, or is the primary.
+    """
+    request = pb.ForgetMembersRequest(reason=reason, validate_only=plan)
+    if whole_cluster:
+        request.cluster = name
+    else:
+        request.instance = parse_endpoint(name)
+    await _declare(session, request)

@@ -1,0 +1,70 @@
+"""Views of the record of a cluster, and of its changes."""
+
+from __future__ import annotations
+
+from primacy.consensus.v1.cluster_pb2 import ClusterMember
+from primacy.recovery.v1 import cluster_pb2, health_pb2
+
+from services.ctl.text import (
+    Cell,
+    Line,
+    bad,
+    columns,
+    dim,
+    endpoint_text,
+    enum_word,
+    good,
+    indent,
+    line,
+    strong,
+    time_text,
+    warn,
+)
+
+_SETTLED = (ClusterMember.ROLE_PRIMARY, ClusterMember.ROLE_REPLICA)
+
+
+def members_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
+    if not cluster.members:
+        return [line("cluster ", strong(cluster.name), " has no record: its primary is not published")]
+    rows = [
+        (endpoint_text(member.endpoint), _role(member), dim(member.server_uuid), _remark(member, cluster))
+        for member in cluster.members
+    ]
+    return [line("cluster ", strong(cluster.name), _pause(cluster)), *indent(columns(rows))]
+
+
+def unsettled_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
+    """Return a line with the members that are neither the primary nor a replica; none if there are none."""
+    roles = [
+        f"{endpoint_text(member.endpoint)} is {enum_word(ClusterMember.Role, member.role)}"
+        for member in cluster.members
+        if member.role not in _SETTLED
+    ]
+    return [line("roles: ", warn(", ".join(roles)))] if roles else []
+
+
+def _role(member: ClusterMember) -> Cell:
+    return (good if member.role in _SETTLED else warn)(enum_word(ClusterMember.Role, member.role))
+
+
+def _remark(member: ClusterMember, cluster: health_pb2.ClusterHealth) -> str:
+    remarks = ["co-primary"] if member.server_uuid == cluster.partner else []
+    if member.HasField("next_try_time"):
+        remarks.append(f"no automatic attempt before {time_text(member.next_try_time)}")
+    return ", ".join(remarks)
+
+
+def _pause(cluster: health_pb2.ClusterHealth) -> Cell:
+    if not cluster.HasField("pause"):
+        return ""
+    until = f" until {time_text(cluster.pause.end_time)}" if cluster.pause.HasField("end_time") else ""
+    return warn(f", paused{until} by {cluster.pause.owner}: {cluster.pause.reason}")
+
+
+def declaration_lines(declaration: cluster_pb2.Declaration, *, is_plan: bool) -> list[Line]:
+    lines = [line(effect) for effect in declaration.effects]
+    for abandoned in declaration.abandoned:
+        what = abandoned.gtid_set or "unknown transactions: it could not be compared"
+        lines.append(line(bad("given up"), f" on {endpoint_text(abandoned.instance)}: {what}"))
+    return [line("plan; nothing was changed:"), *indent(lines)] if is_plan else lines

@@ -1,0 +1,108 @@
+"""The gRPC servicer of declarations about clusters."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any, Final
+
+from google.protobuf.duration_pb2 import Duration
+from primacy.recovery.v1 import cluster_pb2 as pb
+from primacy.recovery.v1 import cluster_pb2_grpc
+
+from services.recovery.controller.declarations import Declarations, Outcome
+from services.recovery.core.model.member import Pause
+from services.recovery.messages.convert import roles_to_proto
+from services.recovery.messages.convert_requests import fields_from_request
+from services.shared.mysql.gtid import abbreviated
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import InvalidField
+from services.shared.topology.instance import is_endpoint
+from services.shared.topology.requests import words_from_request
+
+CLUSTER_SERVICE_NAME: Final = "primacy.recovery.v1.ClusterService"
+_LONGEST_PAUSE: Final = timedelta(days=366)
+_LONGEST_NAME: Final = 255
+
+
+class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
+    """`primacy.recovery.v1.ClusterService`."""
+
+    def __init__(self, declarations: Declarations) -> None:
+        self._declarations = declarations
+
+    async def PauseCluster(self, request: pb.PauseClusterRequest, context: Any) -> pb.PauseClusterResponse:
+        given = fields_from_request(request, "cluster", "reason")
+        end_time = utc_now() + _duration(request.duration) if request.HasField("duration") else None
+        pause = Pause(_owner(given["owner"]), _stripped(given["reason"], "reason"), end_time)
+        outcome = await self._declarations.pause(request.cluster, pause, dry_run=request.validate_only)
+        return pb.PauseClusterResponse(declaration=_to_proto(outcome))
+
+    async def ResumeCluster(self, request: pb.ResumeClusterRequest, context: Any) -> pb.ResumeClusterResponse:
+        fields_from_request(request, "cluster")
+        outcome = await self._declarations.resume(
+            request.cluster, accept_loss=request.accept_loss, dry_run=request.validate_only
+        )
+        return pb.ResumeClusterResponse(declaration=_to_proto(outcome))
+
+    async def AdoptPrimary(self, request: pb.AdoptPrimaryRequest, context: Any) -> pb.AdoptPrimaryResponse:
+        given = fields_from_request(request, "instance")
+        outcome = await self._declarations.adopt(
+            given["instance"],
+            _owner(given["owner"]),
+            given.get("expected_epoch"),
+            accept_loss=request.accept_loss,
+            dry_run=request.validate_only,
+        )
+        return pb.AdoptPrimaryResponse(declaration=_to_proto(outcome))
+
+    async def SplitCluster(self, request: pb.SplitClusterRequest, context: Any) -> pb.SplitClusterResponse:
+        given = fields_from_request(request, "instance", "alias")
+        alias = _stripped(words_from_request(request.alias, "alias", _LONGEST_NAME), "alias")
+        if is_endpoint(alias):
+            raise InvalidField("alias", "has the form of an endpoint, which would name a server, not the cluster")
+        outcome = await self._declarations.split(
+            given["instance"], alias, _owner(given["owner"]), dry_run=request.validate_only
+        )
+        return pb.SplitClusterResponse(declaration=_to_proto(outcome))
+
+    async def SetPartner(self, request: pb.SetPartnerRequest, context: Any) -> pb.SetPartnerResponse:
+        partner = fields_from_request(request, "cluster").get("instance")
+        outcome = await self._declarations.set_partner(request.cluster, partner, dry_run=request.validate_only)
+        return pb.SetPartnerResponse(declaration=_to_proto(outcome))
+
+    async def ForgetMembers(self, request: pb.ForgetMembersRequest, context: Any) -> pb.ForgetMembersResponse:
+        if request.cluster:
+            fields_from_request(request)
+            outcome = await self._declarations.forget_cluster(request.cluster, dry_run=request.validate_only)
+        else:
+            instance = fields_from_request(request, "instance")["instance"]
+            outcome = await self._declarations.forget(instance, dry_run=request.validate_only)
+        return pb.ForgetMembersResponse(declaration=_to_proto(outcome))
+
+
+def _duration(duration: Duration) -> timedelta:
+    if not 0 < duration.seconds <= _LONGEST_PAUSE.total_seconds():
+        raise InvalidField("duration", f"is not between one second and {_LONGEST_PAUSE.days} days")
+    return timedelta(seconds=duration.seconds)
+
+
+def _owner(given: str) -> str:
+    return words_from_request(given.strip() or "operator", "owner", _LONGEST_NAME)
+
+
+def _stripped(text: str, field: str) -> str:
+    if not text.strip():
+        raise InvalidField(field, "is required")
+    return text.strip()
+
+
+def _to_proto(outcome: Outcome) -> pb.Declaration:
+    abandoned = sorted(outcome.declaration.abandoned.items())
+    return pb.Declaration(
+        cluster_id=outcome.cluster_id,
+        effects=outcome.declaration.effects,
+        abandoned=[
+            pb.AbandonedTransactions(instance=str(key), gtid_set=abbreviated(gtids)) for key, gtids in abandoned
+        ],
+        members=roles_to_proto(outcome.record.members if outcome.record is not None else ()),
+    )

@@ -1,0 +1,33 @@
+"""Client of the discovery service on this node, which passes each request on to the other nodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import grpc
+from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+
+from services.shared.runtime.callers import forwarded_caller
+from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.status import parse_error
+from services.shared.topology.key import InstanceKey
+
+_TIMEOUT_S: Final = 8.0
+"""Discovery waits up to 5 s for the other nodes."""
+
+
+class DiscoveryClient:
+    """Implements `Monitoring`."""
+
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self._stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
+
+    async def forget(self, endpoint: InstanceKey) -> bool:
+        request = discovery_pb2.ForgetRequest(instance=str(endpoint))
+        try:
+            await self._stub.Forget(request, timeout=_TIMEOUT_S, metadata=forwarded_caller())
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.NOT_FOUND:
+                return False
+            raise DependencyUnavailable("discovery", parse_error(error).message) from None
+        return True

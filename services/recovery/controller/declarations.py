@@ -1,0 +1,299 @@
+"""Carries out what operators declare about clusters; the rules are in `core/cluster/declarations.py`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.requests import Requests
+from services.recovery.core.cluster import declarations
+from services.recovery.core.cluster.declarations import Declaration
+from services.recovery.core.cluster.registry_gates import moment
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.errors import DeclarationRefused, LossNotAccepted, RecoveryOpen
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Pause, RecordUpdate
+from services.recovery.core.model.recovery import AUTOMATIC
+from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.errors import (
+    ClusterUnknown,
+    DependencyUnavailable,
+    EpochChanged,
+    InstanceUnknown,
+    RecordChanged,
+)
+from services.shared.runtime.system import new_uuid
+from services.shared.topology.instance import Instance, endpoint_in
+from services.shared.topology.key import InstanceKey
+
+_AGAIN_S: Final = 0.05
+_PATIENCE: Final = timedelta(seconds=5)
+"""How long a request is repeated while the controller changes the same cluster; fences and rejoins are quicker."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """A declaration, with the record afterwards; None = there is none, or nothing was changed."""
+
+    cluster_id: str
+    declaration: Declaration
+    record: PublishedPrimary | None = None
+
+
+class Declarations:
+    """Handles the requests of `ClusterService`. With `dry_run`, a method changes nothing.
+
+    Each raises `NotLeader` or `NoLeader` without the lease, `DependencyUnavailable` without the journal,
+    `ClusterUnknown`, `InstanceUnknown` or `DeclarationRefused`; those that change roles also `RecoveryOpen`.
+    """
+
+    def __init__(self, node: RecoveryNode, requests: Requests, store: ClusterStore, monitoring: Monitoring) -> None:
+        self._node = node
+        self._state = node.state
+        self._requests = requests
+        self._store = store
+        self._monitoring = monitoring
+
+    async def pause(self, cluster: str, pause: Pause, *, dry_run: bool) -> Outcome:
+        async def attempt() -> Outcome:
+            record = self._record(cluster)
+            until = f"`primacy resume {cluster}`" if pause.end_time is None else moment(pause.end_time)
+            effects = [f"nothing is failed over, fenced or rejoined automatically until {until}"]
+            if (running := self._state.open_record(record.cluster_id)) is not None:
+                effects.append(f"recovery {running.recovery.recovery_id} is running, and continues")
+            return await self._apply(record, Declaration(tuple(effects), RecordUpdate(pause=pause)), dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
+    async def resume(self, cluster: str, *, accept_loss: bool, dry_run: bool) -> Outcome:
+        async def attempt() -> Outcome:
+            record = self._idle(self._record(cluster))
+            if not record.is_paused(utc_now()):
+                return Outcome(record.cluster_id, Declaration(("the cluster is not paused",)), record)
+            declaration = declarations.resumption(record, await self._read(record))
+            _require_acceptance(declaration, accepted=accept_loss or dry_run)
+            return await self._apply(record, declaration, dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
+    async def adopt(
+        self, endpoint: InstanceKey, owner: str, epoch: int | None, *, accept_loss: bool, dry_run: bool
+    ) -> Outcome:
+        """Make the other writers read-only, and publish a server. The controller then completes their fences.
+
+        Raises:
+            LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: It was not published.
+        """
+        stopped: list[InstanceKey] = []
+
+        async def attempt() -> Outcome:
+            server = self._instance(endpoint)
+            record = self._idle(self._record(server.cluster_id))
+            if epoch is not None and epoch != record.epoch and server.server_uuid != record.server_uuid:
+                raise EpochChanged(record.epoch, epoch)
+            servers = await self._read(record)
+            declaration = declarations.adoption(record, servers, _find(servers, server.key))
+            effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
+            declaration = replace(declaration, effects=tuple(dict.fromkeys(effects)))
+            if declaration.primary is not None:
+                self._require_fence(record, servers)
+            _require_acceptance(declaration, accepted=accept_loss or dry_run, stopped=stopped)
+            rivals = [other.key for other in servers if other.leads and other.key not in (server.key, *stopped)]
+            if dry_run or declaration.primary is None or not rivals:
+                return await self._apply(record, declaration, dry_run=dry_run)
+            for rival in rivals:
+                change = await self._requests.change(ChangeRequest(ChangeKind.SET_READ_ONLY, rival, owner=owner))
+                if not change.state.promoted:
+                    raise DeclarationRefused(f"{rival} could not be made read-only: {change.error}")
+                stopped.append(rival)
+            return await attempt()  # Only readings from after the last write show the whole loss.
+
+        return await self._repeating(attempt)
+
+    def _require_fence(self, record: PublishedPrimary, servers: Sequence[Instance]) -> None:
+        responds = any(
+            server.server_uuid == record.server_uuid and server.reading.last_check_valid for server in servers
+        )
+        if not responds and self._node.policies.policy(record.cluster_id).fence_required:
+            raise DeclarationRefused(
+                f"{record.endpoint} does not respond, and policy requires a fence;"
+                f" `primacy failover {record.endpoint} --to SERVER` calls agents and fencing hooks"
+            )
+
+    async def split(self, endpoint: InstanceKey, alias: str, owner: str, *, dry_run: bool) -> Outcome:
+        cluster_id = str(new_uuid())
+
+        async def attempt() -> Outcome:
+            server = self._instance(endpoint)
+            record = self._idle(self._record(server.cluster_id))
+            servers = await self._read(record)
+            declaration = declarations.split(record, servers, _find(servers, server.key), alias)
+            is_reported = any(cluster.alias == alias for cluster in self._state.snapshot.clusters.values())
+            if is_reported or self._state.is_named(alias, other_than=cluster_id):
+                raise DeclarationRefused(f"another cluster has the name {alias}")
+            if dry_run:
+                return Outcome("", declaration)
+            # The servers of both clusters report the same alias, so only a name in the registry tells them apart.
+            await self._store.name_cluster(cluster_id, alias, owner)
+            self._require_unchanged(record)
+            first = PublishedPrimary(cluster_id, alias, server.key, server.server_uuid, epoch=0)
+            stored = await self._node.publish(str(new_uuid()), self._token(), first, notes=declaration.update.notes)
+            return Outcome(cluster_id, declaration, stored)
+
+        return await self._repeating(attempt)
+
+    async def set_partner(self, cluster: str, endpoint: InstanceKey | None, *, dry_run: bool) -> Outcome:
+        async def attempt() -> Outcome:
+            record, partner = self._record(cluster), None if endpoint is None else self._instance(endpoint)
+            declaration = declarations.partnership(record, self._state.snapshot.members(record.cluster_id), partner)
+            return await self._apply(record, declaration, dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
+    async def forget(self, endpoint: InstanceKey, *, dry_run: bool) -> Outcome:
+        """End the membership of a server, if it has one, and stop monitoring it."""
+        key, monitored = self._state.snapshot.known_as(endpoint), self._state.snapshot.at(endpoint)
+        cluster_id = self._cluster_of_member(key) or (monitored.cluster_id if monitored is not None else "")
+
+        async def attempt() -> Outcome:
+            record = self._state.primaries.get(cluster_id)
+            if record is None:
+                if not (monitored is not None if dry_run else await self._monitoring.forget(key)):
+                    raise InstanceUnknown(str(endpoint))
+                return Outcome("", Declaration((f"{key} is no longer monitored",)))
+            self._idle(record)
+            servers = [server for server in self._state.snapshot.members(cluster_id) if server.key != key]
+            if (server := self._state.snapshot.at(key)) is not None:
+                servers.append(server if server.reading.has_failed else await self._node.executor.read(server))
+            declaration = declarations.forgetting(record, servers, key)
+            if not dry_run:
+                await self._monitoring.forget(key)
+                await self._until_unmonitored({key})
+            return await self._apply(record, declaration, dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
+    async def forget_cluster(self, cluster: str, *, dry_run: bool) -> Outcome:
+        cluster_id = self._cluster_id(cluster)
+
+        async def attempt() -> Outcome:
+            record = self._state.primaries.get(cluster_id)
+            keys = [server.key for server in self._state.snapshot.members(cluster_id)]
+            if record is not None:
+                self._idle(record)
+            if not dry_run:
+                await asyncio.gather(*map(self._monitoring.forget, keys))
+                await self._until_unmonitored(set(keys))
+            if record is None:
+                return Outcome("", Declaration(tuple(f"{key} is no longer monitored" for key in keys)))
+            return await self._apply(record, declarations.dissolution(record), dry_run=dry_run)
+
+        return await self._repeating(attempt)
+
+    async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:
+        """Wait until this node has dropped servers; the controller would otherwise record them again."""
+        with suppress(TimeoutError):  # A replica that still names one as its source brings it back.
+            async with asyncio.timeout(1):
+                while not keys.isdisjoint(self._state.snapshot.instances):  # noqa: ASYNC110  The feed has no event.
+                    await asyncio.sleep(_AGAIN_S)
+
+    async def _repeating(self, attempt: Callable[[], Awaitable[Outcome]]) -> Outcome:
+        """Repeat an attempt, with new readings, while automatic work changes the record."""
+        deadline = utc_now() + _PATIENCE
+        while True:
+            self._token()
+            try:
+                return await attempt()
+            except (RecordChanged, RecoveryOpen) as error:
+                running = self._state.records.get(error.recovery_id) if isinstance(error, RecoveryOpen) else None
+                if utc_now() > deadline or (running is not None and running.recovery.started_by != AUTOMATIC):
+                    raise
+            except (JournalUnavailable, JournalRefused) as error:
+                raise DependencyUnavailable("consensus", str(error)) from None
+            await asyncio.sleep(_AGAIN_S)
+
+    async def _apply(self, record: PublishedPrimary, declaration: Declaration, *, dry_run: bool) -> Outcome:
+        if dry_run:
+            return Outcome(record.cluster_id, declaration)
+        update, successor = declaration.update, declaration.primary
+        if successor is not None:
+            self._require_unchanged(record)
+            entry = replace(record, endpoint=successor.key, server_uuid=successor.server_uuid)
+            published = await self._node.publish(str(new_uuid()), self._token(), entry, notes=update.notes)
+            if published.server_uuid != successor.server_uuid:
+                raise EpochChanged(published.epoch, record.epoch)
+            record, update = published, replace(update, notes=())
+        if update != RecordUpdate():
+            record = await self._store.update_cluster(self._token(), record, update)
+            self._state.change_primaries([record], first=False)
+        return Outcome(record.cluster_id, declaration, record)
+
+    def _token(self) -> int:
+        self._node.require_lease()
+        token = self._node.token
+        if token is None:
+            raise DependencyUnavailable("recovery", "the lease has just ended")
+        return token
+
+    def _cluster_id(self, cluster: str) -> str:
+        """Return the ID of a cluster; one whose servers are all gone is known only by its record."""
+        with suppress(ClusterUnknown):
+            return self._state.cluster_of(cluster)
+        named = (key for key, record in self._state.primaries.items() if cluster in (key, record.alias))
+        if cluster_id := next(named, "") or self._cluster_of_member(endpoint_in(cluster)):
+            return cluster_id
+        raise ClusterUnknown(cluster)
+
+    def _cluster_of_member(self, endpoint: InstanceKey | None) -> str:
+        """Return the cluster whose record has the server at an endpoint, or else a member that had this endpoint."""
+        uuid = "" if endpoint is None else self._state.snapshot.uuid_of(endpoint)
+        members = [(key, member) for key, record in self._state.primaries.items() for member in record.members]
+        present = (key for key, member in members if member.server_uuid == uuid)
+        return next(present, "") or next((key for key, member in members if member.endpoint == endpoint), "")
+
+    def _record(self, cluster: str) -> PublishedPrimary:
+        record = self._state.primaries.get(self._cluster_id(cluster))
+        if record is None:
+            raise DeclarationRefused(
+                f"cluster {cluster} has no record yet: it needs exactly one writable server, with a running replica"
+            )
+        return record
+
+    def _idle(self, record: PublishedPrimary) -> PublishedPrimary:
+        """Return a record, unless a recovery is open: it alone changes roles."""
+        if (running := self._state.open_record(record.cluster_id)) is not None:
+            raise RecoveryOpen(record.cluster_id, running.recovery.recovery_id)
+        return record
+
+    def _require_unchanged(self, record: PublishedPrimary) -> None:
+        newest = self._idle(self._record(record.cluster_id))
+        if newest.version != record.version:
+            raise RecordChanged(newest.version, record.version)
+
+    def _instance(self, endpoint: InstanceKey) -> Instance:
+        instance = self._state.snapshot.at(endpoint)
+        if instance is None:
+            raise InstanceUnknown(str(endpoint))
+        return instance
+
+    async def _read(self, record: PublishedPrimary) -> list[Instance]:
+        """Read the servers of a cluster, and the writable ones once more: no replica may seem ahead of its source."""
+        read = self._node.executor.read
+        servers = await asyncio.gather(*map(read, self._state.snapshot.members(record.cluster_id)))
+        return [await read(server) if server.writable else server for server in servers]
+
+
+def _find(servers: Sequence[Instance], key: InstanceKey) -> Instance:
+    return next(server for server in servers if server.key == key)
+
+
+def _require_acceptance(declaration: Declaration, *, accepted: bool, stopped: Sequence[InstanceKey] = ()) -> None:
+    if declaration.primary is not None and declaration.abandoned and not accepted:
+        abandoned = {str(key): gtid_set for key, gtid_set in declaration.abandoned.items()}
+        raise LossNotAccepted(str(declaration.primary.key), abandoned, ", ".join(map(str, stopped)))

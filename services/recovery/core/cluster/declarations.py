@@ -1,0 +1,191 @@
+"""Checks what an operator declares about a cluster, and returns the change of its record. Pure.
+
+Each function takes new readings of the servers, and raises `DeclarationRefused` with the reason and the remedy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field, replace
+
+from services.recovery.core.model.errors import DeclarationRefused
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Member, RecordUpdate, Role
+from services.recovery.core.safety.single_writer import why_never_writable
+from services.shared.mysql.extra_transactions import extra_of
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration:
+    """A change of a record.
+
+    Attributes:
+        effects: One sentence for each consequence.
+        primary: The server to publish before the update, whose notes are then part of the publication; None = none.
+        abandoned: By member, the transactions that this server lacks; empty = the member cannot be compared.
+    """
+
+    effects: tuple[str, ...]
+    update: RecordUpdate = field(default_factory=RecordUpdate)
+    primary: Instance | None = None
+    abandoned: dict[InstanceKey, str] = field(default_factory=dict)
+
+
+def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declaration:
+    """End a pause. Whatever happened during it is the new starting point, so nothing counts as a restart afterwards."""
+    # A group decides where writes are accepted, and a declared co-primary may take them too.
+    writers = [server for server in servers if server.takes_writes and server.group is None]
+    if any(server.server_uuid == record.server_uuid for server in writers):
+        writers = [server for server in writers if server.server_uuid != record.partner]
+    if len(writers) > 1:
+        other = next(server for server in writers if server.server_uuid != record.server_uuid)
+        raise DeclarationRefused(
+            f"{_names(writers)} take writes; leave one of them writable, with `primacy read-only SERVER on`, or run"
+            f" `primacy adopt {other.key}` or `primacy split {other.key} --name NEW`"
+        )
+    writer = writers[0] if writers else None
+    if writer is None or writer.server_uuid == record.server_uuid:
+        is_writable = writer is not None or any(server.takes_writes for server in servers)
+        state = "stays the primary" if is_writable else "stays the primary, but takes no writes"
+        declaration = Declaration((f"{record.endpoint} {state}",))
+    else:
+        declaration = _succession(record, servers, writer)
+
+    readings = {server.server_uuid: server for server in servers if server.reading.last_check_valid}
+    notes = [] if writer is None else [_as_primary(writer)]
+    for member in record.members:
+        if member.server_uuid == (writer or record).server_uuid:
+            continue
+        role, reading = member.role, readings.get(member.server_uuid)
+        if role in (Role.PRIMARY, Role.CLAIMED, Role.DEPOSED):
+            role = Role.LEFT if reading is not None and reading.read_only else Role.DEPOSED
+        elif role is Role.REPLICA and declaration.primary is not None:
+            role = Role.LEFT
+        notes.append(Member(member.server_uuid, member.endpoint, role, position=member.position))
+    update = RecordUpdate(notes=tuple(notes), resume=True)
+    return replace(declaration, effects=(*declaration.effects, "automatic recovery is on again"), update=update)
+
+
+def adoption(record: PublishedPrimary, servers: Sequence[Instance], server: Instance) -> Declaration:
+    """Make a writable member the primary. Every other server that acts as a primary is deposed."""
+    if server.server_uuid == record.server_uuid:
+        return Declaration((f"{server.key} is already the primary",))
+    declaration = _succession(record, servers, server)
+    rivals = [other for other in servers if other.leads and other.server_uuid != server.server_uuid]
+    notes = [_as_primary(server), *(Member(rival.server_uuid, rival.key, Role.DEPOSED) for rival in rivals)]
+    fences = (f"{rival.key} is made read-only" for rival in rivals)
+    return replace(declaration, effects=(*fences, *declaration.effects), update=RecordUpdate(notes=tuple(notes)))
+
+
+def _succession(record: PublishedPrimary, servers: Sequence[Instance], successor: Instance) -> Declaration:
+    _require_own_data(record, successor)
+    if successor.group is not None:
+        raise DeclarationRefused(why_never_writable(successor) or f"the group of {successor.key} chooses its primary")
+    if not successor.writable:
+        raise DeclarationRefused(f"{successor.key} is not writable; `primacy switchover` or `failover` promotes it")
+    others = [server for server in servers if server.server_uuid != successor.server_uuid]
+    if (source := _source_among(successor, others)) is not None and not successor.co_primary:
+        raise DeclarationRefused(
+            f"{successor.key} is writable, but still replicates from {source}:"
+            f" run `primacy replication reset {successor.key}`, or `primacy read-only {successor.key} on`"
+        )
+
+    readings = {server.server_uuid: server for server in others if server.reading.last_check_valid}
+    abandoned = {}
+    for member in record.members:
+        reading = readings.get(member.server_uuid)
+        if member.server_uuid == successor.server_uuid or member.role in (Role.DIVERGED, Role.COPYING):
+            continue
+        extra = None if reading is None else extra_of(reading, successor)
+        if extra or (extra is None and member.role in (Role.PRIMARY, Role.CLAIMED)):
+            abandoned[member.endpoint] = str(extra or "")
+    effect = f"{successor.key} replaces {record.endpoint} as the primary"
+    return Declaration((effect,), primary=successor, abandoned=abandoned)
+
+
+def split(record: PublishedPrimary, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:
+    """Make a member and the servers below it a cluster of their own; the result is for the record of that cluster."""
+    if server.server_uuid == record.server_uuid:
+        raise DeclarationRefused(f"{server.key} is the primary; name the top of the other branch")
+    _require_own_data(record, server)
+    if server.group is not None:
+        raise DeclarationRefused(f"{server.key} belongs to a Galera cluster or a replication group")
+    if server.sources:
+        raise DeclarationRefused(
+            f"{server.key} has the source {server.sources[0]}; remove it with `primacy replication reset {server.key}`"
+        )
+    branch = [server]
+    for source in branch:
+        branch += [other for other in servers if source.key in other.sources and other not in branch]
+    if any(member.server_uuid == record.server_uuid for member in branch):
+        raise DeclarationRefused(f"the primary {record.endpoint} replicates from {server.key}")
+    notes = [_as_primary(server)]
+    for replica in branch[1:]:
+        known = record.member(replica.server_uuid)
+        role = Role.COPYING if known is not None and known.role is Role.COPYING else Role.REPLICA
+        notes.append(Member(replica.server_uuid, replica.key, role))
+    effects = [f"{server.key} is the primary of the new cluster {alias}" + ("" if server.writable else ", read-only")]
+    effects += [f"{replica.key} is its replica" for replica in branch[1:]]
+    effects.append(f"{alias} has the policy of the fleet")
+    return Declaration(tuple(effects), RecordUpdate(notes=tuple(notes)), server)
+
+
+def partnership(record: PublishedPrimary, servers: Sequence[Instance], partner: Instance | None) -> Declaration:
+    if partner is None:
+        return Declaration((f"{record.endpoint} has no co-primary",), RecordUpdate(partner=""))
+    member = record.member(partner.server_uuid)
+    primaries = {server.key for server in servers if server.server_uuid == record.server_uuid}
+    if member is None or member.role is not Role.REPLICA or primaries.isdisjoint(partner.sources):
+        raise DeclarationRefused(f"{partner.key} is not a direct replica of {record.endpoint}")
+    effect = f"{partner.key} is the co-primary of {record.endpoint}"
+    return Declaration((effect,), RecordUpdate(partner=partner.server_uuid))
+
+
+def forgetting(record: PublishedPrimary, servers: Sequence[Instance], endpoint: InstanceKey) -> Declaration:
+    """End the membership of the server at an endpoint, and of absent members that had this endpoint."""
+    server = next((server for server in servers if server.key == endpoint), None)
+    uuid = "" if server is None else server.server_uuid
+    named = [member for member in record.members if member.endpoint == endpoint or member.server_uuid == uuid]
+    if any(member.role is Role.PRIMARY for member in named):
+        if len(record.members) > len(named) or any(other.key != endpoint for other in servers):
+            raise DeclarationRefused(
+                f"{endpoint} is the primary: replace it first, or run `primacy forget --cluster {record.alias}`"
+            )
+    elif server is not None and server.reading.last_check_valid and (source := _source_among(server, servers)):
+        raise DeclarationRefused(
+            f"{endpoint} still replicates from {source}, so it may acknowledge commits, and would be discovered again:"
+            f" stop the server first, or run `primacy replication reset {endpoint}`"
+        )
+    forgotten = tuple(member.server_uuid for member in named)
+    return Declaration((f"{endpoint} is no longer a member, and is not monitored",), RecordUpdate(forgotten=forgotten))
+
+
+def dissolution(record: PublishedPrimary) -> Declaration:
+    effects = (f"{member.endpoint} is no longer a member" for member in record.members)
+    return Declaration(tuple(effects), RecordUpdate(forgotten=tuple(member.server_uuid for member in record.members)))
+
+
+def _require_own_data(record: PublishedPrimary, server: Instance) -> None:
+    if not server.reading.last_check_valid:
+        raise DeclarationRefused(f"{server.key} does not respond: {server.reading.error}")
+    member = record.member(server.server_uuid)
+    if member is not None and member.role is Role.COPYING:
+        raise DeclarationRefused(f"a copy to {server.key} was not completed; run `primacy rebuild {server.key}`")
+
+
+def _source_among(server: Instance, others: Collection[Instance]) -> InstanceKey | None:
+    """Return the server among others from which a server receives, or to which it tries to connect."""
+    keys = {other.key for other in others}
+    active = (channel.source for channel in server.channels if channel.io_state is not ThreadState.OFF)
+    return next((source for source in active if source in keys), None)
+
+
+def _as_primary(server: Instance) -> Member:
+    return Member(server.server_uuid, server.key, Role.PRIMARY, server.process, position=server.executed_gtid_set)
+
+
+def _names(servers: Sequence[Instance]) -> str:
+    return " and ".join(str(server.key) for server in servers)

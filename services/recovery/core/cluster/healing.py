@@ -1,0 +1,65 @@
+"""When the block after a promotion ends early. Pure.
+
+The block prevents a cascade of failovers, each with fewer servers and less data. There is no cascade if nothing was
+lost and the cluster is whole again. primacy then acknowledges the promotion, as an operator would.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Role
+from services.recovery.core.model.plan import LossState
+from services.recovery.core.model.recovery import AUTOMATIC, Record, Recovery
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.loss import with_actual_loss
+
+HEALTHY_FOR: Final = timedelta(minutes=1)
+MOST_PER_HOUR: Final = 3
+"""Automatic promotions. A cluster that needs more has a problem that failovers do not solve."""
+COMMENT: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
+
+
+def healed_promotions(
+    cluster: PublishedPrimary,
+    records: Sequence[Record],
+    healthy_since: datetime | None,
+    block_period: timedelta,
+    now: datetime,
+) -> list[Recovery]:
+    """Return the promotions that block the next automatic one without need: all of them, or none.
+
+    Args:
+        records: The records of the cluster in the journal.
+        healthy_since: Since when all conditions that analysis reports have been true; None = they are not.
+    """
+    promotions = [
+        (now - record.close_time, record.recovery)
+        for record in records
+        if record.close_time is not None and record.recovery.counts_as_promotion and record.recovery.state.promoted
+    ]
+    blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
+    automatic = sum(age < timedelta(hours=1) and recovery.started_by == AUTOMATIC for age, recovery in promotions)
+    if not blocking or automatic >= MOST_PER_HOUR or any(age < HEALTHY_FOR for age, _ in promotions):
+        return []
+    is_whole = all(member.role in (Role.PRIMARY, Role.REPLICA) for member in cluster.members)
+    if not is_whole or healthy_since is None or now - healthy_since < HEALTHY_FOR:
+        return []
+    history = [record.recovery for record in sorted(records, key=lambda record: record.register_time or now)]
+    return blocking if all(_lost_nothing(recovery, history) for recovery in blocking) else []
+
+
+def _lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
+    """Return whether that is proven, or no loss is known and the old primary has rejoined with all its data."""
+    loss = with_actual_loss(promotion, history).loss
+    if loss is None or loss.state is LossState.PROVEN_NONE:
+        return loss is not None
+    later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.promoted)
+    returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)
+    first = next(returns, None)
+    if first is None or loss.gtid_set:
+        return False
+    return first.kind is RecoveryKind.REJOIN and first.failed_server_uuid == promotion.failed_server_uuid

@@ -1,0 +1,188 @@
+"""What operators declare about real clusters: pause and resume, adopt, split, forget, and a co-primary."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+
+import grpc
+import pytest
+from primacy.recovery.v1 import health_pb2
+
+from services.shared.registry.policy import Durability
+from services.shared.topology.server import Flavor
+from tests.support.command_line import primacy
+from tests.support.eventually import eventually
+from tests.support.lab import Fleet, Lab, LabInstance
+from tests.support.outcome import assert_conditions
+from tests.support.suite import Suite
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+FLAVORS = pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+SETTINGS = {"PRIMACY_DISCOVERY_POLL": "1s", "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s"}
+
+
+class Operator:
+    """Runs commands against the first node of a suite."""
+
+    def __init__(self, suite: Suite, fleet: Fleet) -> None:
+        self._suite = suite
+        self._fleet = fleet
+
+    async def run(self, line: str, *, code: int = 0) -> str:
+        """Return the output of a command, in which `{name}` stands for the endpoint of a server."""
+        words = line.format(**{server.name: server.endpoint for server in self._fleet}).split()
+        done = await primacy(*words, "--nodes", str(self._suite.node(1).node))
+        assert done.code == code, (done, self._suite.logs())
+        return done.out + done.err
+
+    async def await_roles(self, cluster: str, roles: Mapping[str, str]) -> None:
+        expected = {self._fleet[name].endpoint: f"ROLE_{role.upper()}" for name, role in roles.items()}
+        seen: dict[str, str] = {}
+
+        async def has_roles() -> bool:
+            members = json.loads(await self.run(f"members {cluster} --output json")).get("members", ())
+            seen.clear()
+            seen.update((member["endpoint"], member["role"]) for member in members)
+            return seen == expected
+
+        await eventually(has_roles, within=60, message=lambda: f"{seen} != {expected}\n{self._suite.logs()}")
+
+
+async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
+    operator = Operator(suite, fleet)
+    await suite.settled(fleet)
+    await operator.run("name set {p} shop")
+    await operator.await_roles("{p}", {server.name: "replica" for server in fleet} | {"p": "primary"})
+    return operator
+
+
+async def promote_by_hand(server: LabInstance) -> None:
+    await server.execute("STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only = OFF")
+
+
+async def is_read_only(server: LabInstance) -> bool:
+    (row,) = await server.query("SELECT @@read_only AS read_only")
+    return row["read_only"] in (1, "ON")
+
+
+@FLAVORS
+async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("pause shop --reason upgrade")
+        assert "paused by" in await operator.run("members shop")
+
+        async def reports_pause() -> bool:
+            (cluster,) = (await suite.node(1).health()).clusters
+            return any(condition.reason == "paused" and not condition.accepted for condition in cluster.conditions)
+
+        await eventually(reports_pause, within=20, message=suite.logs)
+        await promote_by_hand(fleet["a"])
+        assert "take writes" in await operator.run("resume shop", code=1)
+        await fleet["p"].execute("SET GLOBAL read_only = ON")
+        assert not await suite.node(1).recoveries()
+
+        assert f"{fleet['a'].endpoint} replaces {fleet['p'].endpoint}" in await operator.run("resume shop")
+        await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
+        await suite.settled(fleet, primary=fleet["a"])
+        assert "paused" not in await operator.run("members shop")
+
+
+@FLAVORS
+async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+        operator = await named_shop(suite, fleet)
+        await promote_by_hand(fleet["a"])
+        await fleet["b"].execute("STOP REPLICA")
+        await fleet["p"].execute("CREATE DATABASE only_on_p")
+
+        assert f"given up on {fleet['p'].endpoint}" in await operator.run("adopt {a} --plan")
+        assert "nothing was changed; --accept-loss" in await operator.run("adopt {a}", code=1)
+        assert not await is_read_only(fleet["p"])
+
+        await operator.run("adopt {a} --accept-loss")
+        assert await is_read_only(fleet["p"])
+        await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
+        assert await fleet["p"].query("SHOW DATABASES LIKE 'only_on_p'")
+
+
+async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b; a -> c")
+    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        assert "has the source" in await operator.run("split {a} --name archive", code=1)
+        await promote_by_hand(fleet["a"])
+        await fleet["a"].execute("CREATE DATABASE archive")
+        assert "another cluster has the name" in await operator.run("split {a} --name shop", code=1)
+
+        await operator.run("split {a} --name archive")
+        node.kill()
+        node.start()
+        await suite.leader()
+
+        async def are_apart() -> bool:
+            clusters = {cluster.name: cluster for cluster in (await node.health()).clusters}
+            primaries = {name: cluster.primary for name, cluster in clusters.items()}
+            is_healthy = all(cluster.verdict == health_pb2.VERDICT_HEALTHY for cluster in clusters.values())
+            return is_healthy and primaries == {"shop": fleet["p"].endpoint, "archive": fleet["a"].endpoint}
+
+        await eventually(are_apart, within=60, message=suite.logs, retry_on=grpc.aio.AioRpcError)
+        await operator.await_roles("shop", {"p": "primary", "b": "replica"})
+        await operator.await_roles("archive", {"a": "primary", "c": "replica"})
+        assert not await is_read_only(fleet["a"])
+        assert not await node.recoveries()
+
+
+async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b c", semi_sync=True)
+    seeds = [server.endpoint for server in fleet]
+    async with Suite(fleet, tmp_path, nodes=1, seeds=seeds, settings=SETTINGS) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        await suite.set_policy(durability=Durability.STRICT)
+        assert "still replicates from" in await operator.run("forget {c}", code=1)
+        assert "is the primary" in await operator.run("forget {p}", code=1)
+
+        fleet["c"].kill()
+        await operator.run("forget {c}")
+        node.kill()
+        node.start()
+        await assert_conditions(node, set(), within=90)
+        assert fleet["c"].endpoint not in await node.instances()
+        await operator.await_roles("shop", {"p": "primary", "a": "replica", "b": "replica"})
+
+        await operator.run("forget --cluster shop")
+        assert not await node.instances()
+        await suite.discover(fleet["p"])
+        await operator.await_roles("{p}", {"p": "primary", "a": "replica", "b": "replica"})
+
+
+@FLAVORS
+async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        await operator.run("partner set {a}")
+        await operator.run("relocate {a} --co-primary")
+
+        async def is_pair() -> bool:
+            instances = await node.instances()
+            return all(instances[fleet[name].endpoint].co_primary for name in "pa")
+
+        await eventually(is_pair, within=20, message=suite.logs)
+        assert "has the co-primary" in await operator.run("switchover shop --to {b}", code=1)
+        for active, passive in (("a", "p"), ("p", "a")):
+            await operator.run("switchover shop")
+            assert (await is_read_only(fleet[active]), await is_read_only(fleet[passive])) == (False, True)
+            await operator.await_roles("shop", {active: "primary", passive: "replica", "b": "replica"})
+            await fleet[active].execute(f"CREATE DATABASE on_{active}")
+            for replica in (fleet[passive], fleet["b"]):
+                await eventually(partial(replica.query, f"SHOW DATABASES LIKE 'on_{active}'"), within=20)
+            await assert_conditions(node, set())
+            assert await is_pair()
+            listed = (await operator.run("members shop")).splitlines()
+            assert [row.split()[0] for row in listed if "co-primary" in row] == [fleet[passive].endpoint]

@@ -1,0 +1,127 @@
+"""What operators may declare about a cluster, and when the block after a promotion ends early."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from services.recovery.core.cluster.declarations import adoption, forgetting, partnership, resumption, split
+from services.recovery.core.cluster.healing import healed_promotions
+from services.recovery.core.model.errors import DeclarationRefused
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Member, Role
+from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from tests.support.recovery.topologies import CLUSTER, NOW, READ, UNREADABLE, P, gtids, key, primary, replica, uuid
+
+WRITER = primary(reading=READ, process=11)
+READ_ONLY = replace(WRITER, read_only=True)
+A, B = replica("a"), replica("b")
+PROMOTED = replace(A, channels=(), read_only=False, process=22)
+
+
+def record(**roles: Role) -> PublishedPrimary:
+    members = [
+        Member(server.server_uuid, server.key, roles.get(server.key.host, Role.REPLICA), process=5) for server in (A, B)
+    ]
+    return PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1, members=(*members, Member(uuid(1), P, Role.PRIMARY, 5)))
+
+
+def roles_of(notes: tuple[Member, ...]) -> dict[str, tuple[Role, int]]:
+    return {note.endpoint.host: (note.role, note.process) for note in notes}
+
+
+def test_resume_confirms_the_primary_and_no_other_process() -> None:
+    resumed = resumption(record(a=Role.CLAIMED, b=Role.DEPOSED), [WRITER, A, replace(B, reading=UNREADABLE)])
+    assert (resumed.primary, resumed.update.resume) == (None, True)
+    assert roles_of(resumed.update.notes) == {"p": (Role.PRIMARY, 11), "a": (Role.LEFT, 0), "b": (Role.DEPOSED, 0)}
+
+
+def test_resume_records_the_only_writer() -> None:
+    resumed = resumption(record(), [READ_ONLY, PROMOTED, B])
+    assert (resumed.primary, resumed.abandoned) == (PROMOTED, {})
+    assert roles_of(resumed.update.notes) == {"a": (Role.PRIMARY, 22), "p": (Role.LEFT, 0), "b": (Role.LEFT, 0)}
+
+
+def test_resume_allows_a_second_writer_only_if_it_is_the_partner() -> None:
+    with pytest.raises(DeclarationRefused, match="p:3306 and a:3306 take writes"):
+        resumption(record(), [WRITER, PROMOTED, B])
+    assert resumption(replace(record(), partner=A.server_uuid), [WRITER, PROMOTED, B]).primary is None
+
+
+def test_adoption_lists_what_each_member_has_more_and_a_silent_primary_as_unknown() -> None:
+    adopted = adoption(record(), [replace(WRITER, executed_gtid_set=gtids(103)), PROMOTED, replica("b", 101)], PROMOTED)
+    assert adopted.abandoned == {P: f"{uuid(1)}:101-103", key("b"): f"{uuid(1)}:101"}
+    assert roles_of(adopted.update.notes)["p"] == (Role.DEPOSED, 0)
+    assert adoption(record(), [primary(), PROMOTED, B], PROMOTED).abandoned == {P: ""}
+
+
+@pytest.mark.parametrize(
+    ("server", "role", "reason"),
+    [
+        (A, Role.REPLICA, "is not writable"),
+        (replace(A, read_only=False), Role.REPLICA, "still replicates from p:3306"),
+        (replace(PROMOTED, reading=UNREADABLE), Role.REPLICA, "does not respond"),
+        (PROMOTED, Role.COPYING, "was not completed"),
+    ],
+)
+def test_adoption_is_refused(server: Instance, role: Role, reason: str) -> None:
+    with pytest.raises(DeclarationRefused, match=reason):
+        adoption(record(a=role), [WRITER, server, B], server)
+
+
+def test_split_takes_the_branch_and_never_the_primary() -> None:
+    below = replica("b", source=A.key)
+    notes = split(record(), [WRITER, PROMOTED, below], PROMOTED, "archive").update.notes
+    assert roles_of(notes) == {"a": (Role.PRIMARY, 22), "b": (Role.REPLICA, 0)}
+    with pytest.raises(DeclarationRefused, match="the primary p:3306 replicates from a:3306"):
+        split(record(), [replace(READ_ONLY, channels=below.channels), PROMOTED], PROMOTED, "archive")
+
+
+def test_only_a_member_that_no_longer_replicates_is_forgotten() -> None:
+    with pytest.raises(DeclarationRefused, match="still replicates"):
+        forgetting(record(), [WRITER, A], A.key)
+    with pytest.raises(DeclarationRefused, match="is the primary"):
+        forgetting(record(), [WRITER, A], P)
+    for servers in ([], [replace(A, reading=UNREADABLE)], [replica("a", io_state=ThreadState.OFF)]):
+        assert forgetting(record(), [WRITER, *servers], A.key).update.forgotten == (A.server_uuid,)
+
+
+def test_partner_is_a_direct_replica() -> None:
+    assert partnership(record(), [WRITER, A], A).update.partner == A.server_uuid
+    with pytest.raises(DeclarationRefused, match="not a direct replica"):
+        partnership(record(), [WRITER, A], replica("b", source=A.key))
+
+
+def closed(minutes_ago: float, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY, **facts: Any) -> Record:
+    time, facts = NOW - timedelta(minutes=minutes_ago), {"loss": Loss(LossState.PROVEN_NONE), **facts}
+    recovery = Recovery(f"r{minutes_ago}", kind, CLUSTER, P, state=RecoveryState.SUCCEEDED, **facts)
+    return Record(recovery, False, 1, 1, register_time=time, close_time=time)
+
+
+UNKNOWN = Loss(LossState.UNKNOWN)
+
+
+@pytest.mark.parametrize(
+    ("records", "role", "healthy_s", "lifted"),
+    [
+        pytest.param([closed(5)], Role.REPLICA, 60, 1, id="healed"),
+        pytest.param([closed(5)], Role.REPLICA, 59, 0, id="not healthy for a minute"),
+        pytest.param([closed(0.5)], Role.REPLICA, 600, 0, id="the conditions are older than the promotion"),
+        pytest.param([closed(5)], Role.FENCED, 60, 0, id="a member is not back"),
+        pytest.param([closed(5, loss=UNKNOWN)], Role.REPLICA, 60, 0, id="loss unknown"),
+        pytest.param([closed(5, loss=UNKNOWN), closed(4, RecoveryKind.REJOIN)], Role.REPLICA, 60, 1, id="rejoined"),
+        pytest.param([closed(5, loss=UNKNOWN), closed(4, RecoveryKind.REBUILD)], Role.REPLICA, 60, 0, id="rebuilt"),
+        pytest.param([closed(59), closed(30), closed(5)], Role.REPLICA, 60, 0, id="three in an hour"),
+        pytest.param([closed(61), closed(30), closed(5)], Role.REPLICA, 60, 2, id="two in an hour"),
+    ],
+)
+def test_block_ends_early(records: list[Record], role: Role, healthy_s: int, lifted: int) -> None:
+    since = NOW - timedelta(seconds=healthy_s)
+    assert len(healed_promotions(record(a=role), records, since, timedelta(hours=1), NOW)) == lifted
