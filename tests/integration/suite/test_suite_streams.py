@@ -117,6 +117,11 @@ async def _primaries(node: SuiteNode, messages: list[Any]) -> None:
     _assert_same(primaries.values(), (await node.primaries()).values())
 
 
+async def _clusters(node: SuiteNode, messages: list[Any]) -> None:
+    records = {record.primary.cluster_id: record for message in messages for record in message.changed}
+    _assert_same(records.values(), (await _first_message(node, "WatchClusters")).changed)
+
+
 async def _records(node: SuiteNode, messages: list[Any]) -> None:
     records = {record.recovery_id: record for message in messages for record in message.changed}
     _assert_same(records.values(), (await _call(node, "ListRecords")).records)
@@ -141,6 +146,7 @@ _COMPARISONS = {
     "WatchVerdicts": _verdicts,
     "WatchLeader": _leader,
     "WatchPrimaries": _primaries,
+    "WatchClusters": _clusters,
     "WatchRecords": _records,
     "WatchRegistry": _registry,
 }
