@@ -1,6 +1,7 @@
 """A program that sends one message, given as JSON in `PRIMACY_NOTIFICATION`.
 
-A separate process, because the library needs a second of CPU to load, which a failover must not wait for.
+A separate process, because the library needs a second of CPU to load, which a failover must not wait for. It keeps
+the normal priority: with a lower one, it does not finish within its timeout on a busy host.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ VARIABLE: Final = "PRIMACY_NOTIFICATION"
 
 
 def main() -> int:
-    os.nice(10)
     import apprise
 
     message = json.loads(os.environ.pop(VARIABLE))
