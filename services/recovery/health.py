@@ -25,8 +25,8 @@ from services.recovery.core.health import readiness
 from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready
 from services.recovery.core.health.readiness import DryRun
-from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health
-from services.recovery.core.model.finding import BlockedFinding
+from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.plan.relocation import is_group_member
 from services.recovery.messages.convert import pause_to_proto, rehearsal_to_proto, roles_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
@@ -89,6 +89,7 @@ class HealthMonitor:
         self._logins: Mapping[str, Condition] = {}
         self._rebuild_obstacles: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
+        self._remedies: Mapping[str, Mapping[str, str]] = {}
         self._agents: Mapping[str, Reports] = {}
         self._assessed: dict[str, object] = {}
         """The evidence of the last assessment of each cluster, oldest first."""
@@ -191,8 +192,12 @@ class HealthMonitor:
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
         self._rebuild_obstacles = view.rebuild_obstacles
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
-        for finding in self._app.blocked_on_any_node:
-            blocked[finding.cluster_id].append(finding)
+        self._remedies = remedies = defaultdict[str, dict[str, str]](dict)
+        for wait in self._app.waits:
+            if wait.is_alarm:
+                blocked[wait.blocked.cluster_id].append(wait.on_leader)
+            if wait.has_remedy and wait.on_leader.blocker is not BlockerKind.NOT_LEADER:
+                remedies[wait.blocked.cluster_id][str(wait.blocked.instance)] = wait.on_leader.unblocks
         self._agents = agents = defaultdict[str, dict[InstanceKey, pb.AgentReport]](dict)
         for key, report in self._app.node.agents.reports().items():
             agents[topology.instances[key].cluster_id][key] = copy(report)
@@ -209,6 +214,7 @@ class HealthMonitor:
             self._logins.get(cluster_id),
             self._rebuild_obstacles.get(cluster_id),
             self._blocked.get(cluster_id),
+            self._remedies.get(cluster_id),
             self._agents.get(cluster_id),
         )
 
@@ -242,6 +248,7 @@ class HealthMonitor:
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
+        analysed = [with_remedy(condition, self._remedies.get(cluster_id, {})) for condition in analysed]
         name = state.lasting_alias(cluster_id, cluster.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_obstacles.get(cluster_id, "")

@@ -211,12 +211,6 @@ class Executor(Protocol):
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Read what only the planner of this topology change needs; data that the server refuses is omitted."""
 
-    async def is_as_started(self, instance: Instance) -> bool | None:
-        """Return whether a server's read-only state, on or off, is its startup value.
-
-        False: it was changed on the running server, or the server does not report it. None: it does not respond.
-        """
-
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
         """Keep a session open at each of these servers and close all others; changes nothing and returns at once.
 

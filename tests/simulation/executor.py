@@ -34,7 +34,7 @@ from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeo
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from tests.simulation.model.server import Origin, Server
+from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, Lock, Session, connect
 from tests.simulation.processes import Process
 from tests.simulation.steps import STEPS
@@ -134,11 +134,6 @@ class ModelExecutor:
 
     async def read(self, instance: Instance, *, settings: bool = False) -> Instance:
         return await read_at(self._world, self._process.host, instance, self._state, settings=settings)
-
-    async def is_as_started(self, instance: Instance) -> bool | None:
-        with suppress(MysqlError), await self._connect(instance.key) as session:
-            return await session.read(lambda: session.server.origin is Origin.START, READ_S)
-        return None
 
     async def await_answer(self, instance: Instance, token: int, lock_out: LockOut) -> Instance:
         try:

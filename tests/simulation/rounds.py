@@ -174,7 +174,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
             (commands in tried, place, commands)
             for remedy in remedies
             for place, commands in enumerate(alternatives(remedy))
-            if commands and tried.count(commands) < 2 and _is_sensible(world, commands)
+            if commands and tried.count(commands) < 2 and _is_sensible(fleet, commands)
         ]
         if not choices:
             break
@@ -189,10 +189,16 @@ async def _follow_remedies(fleet: Fleet) -> None:
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
 
 
-def _is_sensible(world: World, commands: Sequence[str]) -> bool:
-    """Return whether an operator would run commands: only a server that is gone is forgotten."""
-    forgotten = (line.removeprefix("forget ") for line in commands if line.startswith("forget "))
-    return all(world.server_at(InstanceKey.parse(endpoint)) is None for endpoint in forgotten)
+def _is_sensible(fleet: Fleet, commands: Sequence[str]) -> bool:
+    """Return whether an operator would run commands: forget only what is gone, and keep what was split on purpose."""
+    branches = [cluster for cluster in fleet.clusters if not cluster.cluster_id]
+    for verb, *arguments in map(str.split, commands):
+        named = next((InstanceKey.parse(argument) for argument in arguments if ":" in argument), None)
+        server = fleet.world.server_at(named) if named is not None else None
+        is_branch = any(server in cluster.members for cluster in branches)
+        if (verb == "forget" and server is not None) or (verb == "split") is not is_branch:
+            return False
+    return True
 
 
 @contextmanager

@@ -41,13 +41,19 @@ def known(seed: int, violation: Violation, fault: str) -> object:
 @pytest.mark.parametrize(
     ("seed", "violation"),
     [
-        known(600, Violation.NOT_REOPENED, "a promoted server that restarts waits for the former primary"),
-        known(48, Violation.COPY_DISCARDS_WRITES, "a primary restarts empty in a downtime, and its replica is rebuilt"),
-        known(28, Violation.REWOUND_WRITER, "a primary that restarts empty and writable stays the primary"),
-        known(113, Violation.COPY_DISCARDS_WRITES, "every remedy destroys a branch that was cut off on purpose"),
-        known(114, Violation.TWO_WRITERS, "a promotion by SQL leaves two writers"),
+        pytest.param(600, Violation.NOT_REOPENED, id="a promoted server that restarts waits for the former primary"),
+        pytest.param(
+            48, Violation.COPY_DISCARDS_WRITES, id="a primary restarts empty in a downtime, and its replica is rebuilt"
+        ),
+        pytest.param(28, Violation.REWOUND_WRITER, id="a primary that restarts empty and writable stays the primary"),
+        pytest.param(
+            113, Violation.COPY_DISCARDS_WRITES, id="every remedy destroys a branch that was cut off on purpose"
+        ),
+        pytest.param(114, Violation.TWO_WRITERS, id="a promotion by SQL leaves two writers"),
         known(74, Violation.FALSE_NO_LOSS, "a switchover to a replica with a filter claims that nothing is lost"),
-        known(26, Violation.NEEDLESS_FAILOVER, "a primary is replaced because of a reading from before its restart"),
+        pytest.param(
+            26, Violation.NEEDLESS_FAILOVER, id="a primary is replaced because of a reading from before its restart"
+        ),
         known(9, Violation.USELESS_REMEDY, "a former primary with an older version is advised to rejoin"),
     ],
 )

@@ -169,6 +169,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         text_from_request(note.server_uuid, "notes.server_uuid", required=False, longest=MAX_SERVER_UUID)
         key_from_request(note.endpoint, "notes.endpoint")
         _check_time(note.next_try_time.seconds, "notes.next_try_time")
+        text_from_request(note.failed_kind, "notes.failed_kind", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
         if len(note.position) > MAX_POSITION:

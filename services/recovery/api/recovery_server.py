@@ -284,12 +284,12 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def Acknowledge(self, request: policy_pb.AcknowledgeRequest, context: Any) -> policy_pb.AcknowledgeResponse:
         by, which = convert_requests.which_from_request(request)
-        count = await self._app.decisions.acknowledge(by.owner, by.reason, which)
+        count = await self._app.operator_actions.acknowledge(by.owner, by.reason, which)
         return policy_pb.AcknowledgeResponse(count=count)
 
     async def GetPolicy(self, request: policy_pb.GetPolicyRequest, context: Any) -> policy_pb.GetPolicyResponse:
         instance = key_from_request(request.instance, "instance") if request.instance else None
-        standing = self._app.decisions.standing(request.cluster, instance)
+        standing = self._app.operator_actions.standing(request.cluster, instance)
         return convert.standing_to_proto(standing)
 
 

@@ -1,4 +1,4 @@
-"""Keeps clusters at their durability: starts reconciliations, and writes what is in force to the registry.
+"""Keeps clusters at their durability: finds settings that differ, and writes what is in force to the registry.
 
 Discovery's readings only say when to check. A check reads the servers itself, and occupies its cluster only if there is
 something to change.
@@ -12,13 +12,11 @@ import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Final, NoReturn
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.controller.current_readings import with_configuration
-from services.recovery.controller.new_recoveries import reconciliation
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.durability import absent_acknowledgers, is_disturbed, state_to_remember
@@ -59,11 +57,23 @@ class _Schedule:
 
 
 class DurabilityKeeper:
-    """Checks clusters while this node may act; `remember` writes a state to the registry."""
+    """Checks clusters while this node may act."""
 
     def __init__(
-        self, node: RecoveryNode, recoveries: Recoveries, remember: Callable[[DurabilityState], Awaitable[None]]
+        self,
+        node: RecoveryNode,
+        recoveries: Recoveries,
+        report_drift: Callable[[str], bool],
+        remember: Callable[[DurabilityState], Awaitable[None]],
     ) -> None:
+        """Create the component.
+
+        Args:
+            report_drift: Has the decision about a cluster made with the knowledge that its settings differ; returns
+                whether a reconciliation was started.
+            remember: Writes a state to the registry.
+        """
+        self._report_drift = report_drift
         self._node = node
         self._state = node.state
         self._recoveries = recoveries
@@ -191,8 +201,7 @@ class DurabilityKeeper:
         is_repeated = attempt == schedule.attempted
         if is_repeated and now_s < schedule.retry_s:
             return False
-        work = partial(self._recoveries.run, reconciliation(self._node, primary))
-        if not self._recoveries.start(primary.cluster_id, work):
+        if not self._report_drift(primary.cluster_id):
             return False
         schedule.retry_pause_s = min(2 * schedule.retry_pause_s, _LONGEST_PAUSE_S) if is_repeated else 2.0
         schedule.attempted, schedule.retry_s = attempt, now_s + schedule.retry_pause_s

@@ -1,8 +1,8 @@
-"""The application: decides which recoveries to start, and takes over those of former leaders.
+"""The control loop: carries out the decision about each cluster, and takes over the recoveries of former leaders.
 
-`consider` is called whenever something has changed. New findings are handled at once, the most urgent first; everything
-else is checked at intervals that depend on the number of instances (see `pace`). Each recovery runs in its own task, at
-most one per cluster. Requests are handled in `requests`, queries in `archive`.
+All automatic work starts in `_carry_out`. `consider` is called whenever something has changed. Clusters with a new
+finding are decided at once, the most urgent first; all others at intervals that depend on the size of the fleet (see
+`SurveyPace`). Each recovery runs in its own task, at most one per cluster.
 """
 
 from __future__ import annotations
@@ -11,39 +11,37 @@ import asyncio
 import logging
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Final, NoReturn
 
-from services.recovery.controller.blockers import Blockers
+from services.recovery.controller.decisions import Decisions, urgency
+from services.recovery.controller.deposed_watcher import DeposedWatcher
 from services.recovery.controller.detection_hooks import DetectionHooks
 from services.recovery.controller.durability import DurabilityKeeper
-from services.recovery.controller.former_primaries import FormerPrimaries, FormerPrimaryWatcher
-from services.recovery.controller.new_recoveries import recovery_of_finding
+from services.recovery.controller.new_recoveries import recovery_of_action
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.policy import OperatorActions
 from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
 from services.recovery.controller.requests import Requests
 from services.recovery.controller.state import RecoveryQueries
 from services.recovery.core.cluster.attempts import Attempt, Attempts
+from services.recovery.core.cluster.decision import Decision, Row, Wait
 from services.recovery.core.cluster.directory import (
     UnpublishedNotes,
-    found_primaries,
     keeps_primary,
     why_superseded,
     why_unpublished,
 )
 from services.recovery.core.cluster.earlier_recoveries import (
-    ConditionsWatch,
-    conditions_of,
-    last_failure,
     promotes,
-    promotion_in_doubt,
 )
-from services.recovery.core.cluster.gates import closed_gates, gate_ahead, passed_gates
-from services.recovery.core.cluster.registry_gates import Closed, GateContext, policy_lines
-from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState, PublishedPrimary
-from services.recovery.core.model.recovery import PREEMPTED_BY, Record
+from services.recovery.core.cluster.gates import closed_gates, gates_of, passed_gates
+from services.recovery.core.cluster.record import notes_of_publication
+from services.recovery.core.cluster.registry_gates import Closed, GateContext
+from services.recovery.core.model.finding import BlockedFinding, Finding, GateState, PublishedPrimary
+from services.recovery.core.model.recovery import PREEMPTED_BY
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
@@ -59,19 +57,11 @@ _MOST_PUBLISHING: Final = 16
 would be repeated only after a pause. After a start, thousands are due at once."""
 
 
-def _urgency(finding: Finding) -> tuple[bool, bool]:
-    """Return the sort key of findings: a dead primary first, because its cluster has no writable server."""
-    kind = finding.recovery
-    assert kind is not None
-    return not kind.counts_as_promotion, kind.about_replica
-
-
 class RecoveryApp:
     """Starts recoveries while this node holds the lease.
 
     Attributes:
-        known_blocked: Findings that need a recovery but were blocked at the last check of all clusters.
-        blocked_on_any_node: The same, with the gate that would block each on the leader.
+        waits: What the decisions waited for at the last survey of all clusters.
     """
 
     def __init__(self, node: RecoveryNode) -> None:
@@ -80,17 +70,15 @@ class RecoveryApp:
         self._policies = node.policies
         self._changed = asyncio.Event()
         self._recoveries = Recoveries(node, self.consider)
-        self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries)
+        self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries, self._report_drift)
         self.side_effects = self._recoveries.side_effects
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()
         self.start_time = utc_now()
-        self.decisions = OperatorActions(node.state, node.policies, node.consensus)
+        self.operator_actions = OperatorActions(node.state, node.policies, node.consensus)
         self.requests = Requests(node, self._recoveries, self._passed_gates)
-        self._blockers = Blockers(node.state, self._gate_context, partial(self.node.situation, automatic=True))
-        self._formers = FormerPrimaries(node, self._recoveries, self.held_back)
-        self._former_primary_watcher = FormerPrimaryWatcher(node, self._formers)
-        self._conditions = ConditionsWatch()
+        self.decisions = Decisions(node, self._gate_context, self.side_effects)
+        self._deposed_watcher = DeposedWatcher(node, self._note_answer)
         self._detecting = DetectionHooks(node, self._consider_soon)
         self._pace = SurveyPace()
         self._places = StartSlots()
@@ -99,12 +87,14 @@ class RecoveryApp:
         self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
         self._handled_findings: dict[InstanceKey, Finding] = {}
         self._judgements = 0
-        self.known_blocked: list[BlockedFinding] = []
-        self.blocked_on_any_node: list[BlockedFinding] = []
+        self._urgent: dict[str, None] = {}
+        """Clusters that are decided before the next survey."""
+        self._noted: dict[str, object] = {}
+        self.waits: list[Wait] = []
 
     async def run(self) -> NoReturn:
         """Start recoveries until cancelled."""
-        async with asyncio.TaskGroup() as tasks, self._recoveries, self._former_primary_watcher:
+        async with asyncio.TaskGroup() as tasks, self._recoveries, self._deposed_watcher:
             tasks.create_task(self._detecting.run())
             while True:
                 self._changed.clear()
@@ -137,7 +127,7 @@ class RecoveryApp:
             for record in self._state.open_records():
                 if self._may_begin(record.recovery.cluster_id):
                     self._begin(record.recovery.cluster_id, partial(self._recoveries.adopt, record))
-            await self._act(everything=everything)
+            await self._act_on_news()
         if everything:
             try:
                 await self._survey()
@@ -146,31 +136,70 @@ class RecoveryApp:
             self._pace.end()
         return everything
 
-    async def _act(self, *, everything: bool) -> None:
-        """Start the recoveries of findings that no gate blocks; old findings are included only with `everything`.
-
-        While no slot is free, findings are postponed before anything is computed for them.
-        """
+    async def _act_on_news(self) -> None:
+        """Decide about the clusters with a new finding or answer, and about those that had to wait for a slot."""
         self._judgements = self._state.judgements
         before, self._handled_findings = self._handled_findings, dict(self._state.findings)
-        postponed, self._blockers.postponed = self._blockers.postponed, set()
-        called = [finding for finding in self._handled_findings.values() if finding.recovery is not None]
-        for finding in sorted(called, key=_urgency):
-            is_due = everything or finding.instance in postponed or before.get(finding.instance) is not finding
-            if not is_due or self._state.findings.get(finding.instance) is not finding:
-                continue
-            if not self.node.may_act:
-                return
-            if not self._may_begin(finding.cluster_id):
-                self._blockers.postponed.add(finding.instance)
-                continue
-            blocked = self._blockers.blocker(finding)
-            if blocked is None:
-                self._begin(finding.cluster_id, partial(self._recover, finding))
-            elif blocked.blocker is BlockerKind.RECOVERY_OPEN:
-                by = f"{PREEMPTED_BY}{finding.instance}"
-                self._recoveries.preempt(finding.cluster_id, by, promotes=self._blockers.waits_to_promote(finding))
-            await self._pace.yield_to_loop()
+        new = (finding for key, finding in self._handled_findings.items() if before.get(key) is not finding)
+        called = sorted((finding for finding in new if finding.recovery is not None), key=urgency)
+        due, self._urgent = dict.fromkeys(finding.cluster_id for finding in called) | self._urgent, {}
+        for cluster_id in due:
+            if self.node.may_act:
+                self._step(cluster_id)
+                await self._pace.yield_to_loop()
+
+    def _note_answer(self, server: Instance) -> None:
+        self.decisions.note_answer(server)
+        self._urgent[server.cluster_id] = None
+        self._consider_soon()
+
+    def _report_drift(self, cluster_id: str) -> bool:
+        decision = self.decisions.decide(cluster_id, is_drifting=True)
+        is_due = decision.procedure is not None and decision.procedure.kind is RecoveryKind.RECONCILE
+        return is_due and self.node.may_act and self._carry_out(cluster_id, decision)
+
+    def _step(self, cluster_id: str) -> list[Wait]:
+        """Decide about a cluster, and act if this node may. While no slot is free, no failover is even planned."""
+        may_act = self._state.ready and self.node.may_act
+        if may_act and self.decisions.has_findings(cluster_id) and not self._may_begin(cluster_id):
+            self._urgent[cluster_id] = None
+            return []
+        decision = self.decisions.decide(cluster_id)
+        if may_act:
+            self._carry_out(cluster_id, decision)
+        return decision.waits
+
+    def _carry_out(self, cluster_id: str, decision: Decision) -> bool:
+        """Start what a decision calls for; return whether work was started."""
+        for server in decision.fences:
+            self._recoveries.note_return(self.decisions.reading_of(server))
+        for server in decision.cancels_repairs:
+            self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}", promotes=True)
+        for server in decision.cancels_changes:
+            self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{server}")
+        if cluster_id in self._recoveries.clusters:
+            return False
+        record = self._state.primaries.get(cluster_id)
+        if decision.publish is not None:
+            return self._recoveries.start(cluster_id, partial(self._publish, cluster_id, record, decision.publish))
+        if (action := decision.procedure) is not None:
+            finding, context = action.finding, self._gate_context(action.finding)
+            recovery = recovery_of_action(self.node, action, passed_gates(finding, context, gates_of(action)))
+            # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
+            is_limited = promotes(finding, context) and action.row is not Row.ADOPT
+            period = self._block_period(cluster_id) if is_limited else NO_BLOCK
+            work = partial(self._recoveries.run, recovery, period, notes=decision.notes)
+            return self._begin(cluster_id, work) if action.is_reported else self._recoveries.start(cluster_id, work)
+        if record is None or not (decision.notes or decision.removed):
+            return False
+        # Consensus ignores a note that contradicts another record; it must not be sent again and again.
+        change = record.version, decision.notes, decision.removed
+        return self._noted.get(cluster_id) != change and self._recoveries.start(
+            cluster_id, partial(self._note, record, decision)
+        )
+
+    def _block_period(self, cluster_id: str) -> timedelta:
+        return self._policies.policy(cluster_id).block_period
 
     def _may_begin(self, cluster_id: str) -> bool:
         """Return whether a recovery of a cluster needs no slot, because one is running there, or has a free one."""
@@ -184,49 +213,38 @@ class RecoveryApp:
             )
         return not self._is_crowded
 
-    def _begin(self, cluster_id: str, work: Work) -> None:
-        if self._recoveries.start(cluster_id, work):
+    def _begin(self, cluster_id: str, work: Work) -> bool:
+        if is_started := self._recoveries.start(cluster_id, work):
             self._places.take(cluster_id)
+        return is_started
 
     async def _survey(self) -> None:
-        """Check former primaries, the directory, and blocked findings."""
-        if self._state.ready:
-            self._former_primary_watcher.update()
-            self._formers.note_outages()
+        """Decide about every cluster that may need something, and keep what the decisions wait for."""
+        if not self._state.ready:
+            return
+        self._deposed_watcher.update()
+        waits = []
+        for cluster_id in self.decisions.unsettled():
             await self._yield_to_new_findings()
-        if self._state.ready and self.node.may_act:
-            self._formers.reconcile()
-            await self._yield_to_new_findings()
-        if self._state.ready and self.node.may_act:
-            busy = {record.recovery.cluster_id for record in self._state.open_records()}
-            for primary in found_primaries(self._state.snapshot, self._state.primaries, busy):
-                replaced = self._state.primaries.get(primary.cluster_id)
-                if not (
-                    replaced and self._formers.is_outdated(replaced, self._state.snapshot.instances[primary.endpoint])
-                ):
-                    self._recoveries.start(primary.cluster_id, partial(self._publish, primary))
-            await self._yield_to_new_findings()
-        if self._state.ready and self._state.leadership.local:
+            waits += self._step(cluster_id)
+        if self._state.leadership.local:
             self._note_unpublished()
-        explained = []
-        for finding in list(self._state.findings.values()):
-            explained.append(self._blockers.explain(finding))
-            await self._yield_to_new_findings()
         now = utc_now()
-        self.known_blocked = self._blockers.dated(explained, now)
-        on_any_node = []
-        for blocked in self.known_blocked:
-            on_any_node.append(self._blockers.on_any_node(blocked))
-            await self._yield_to_new_findings()
-        self.blocked_on_any_node = on_any_node
-        self.attempts.note_blocked(on_any_node, now)
+        self.waits = self.decisions.dated(waits, now)
+        dated = (replace(wait.on_leader, since_time=wait.blocked.since_time) for wait in self.waits if wait.is_alarm)
+        self.attempts.note_blocked(list(dated), now)
+
+    @property
+    def known_blocked(self) -> list[BlockedFinding]:
+        """The blockers of the last survey on which writes or a failover depend."""
+        return [wait.blocked for wait in self.waits if wait.is_alarm]
 
     async def _yield_to_new_findings(self) -> None:
         """Let other tasks run between two pieces of a survey; findings that arrived meanwhile are handled first."""
         await self._pace.yield_to_loop()
         if self._judgements != self._state.judgements and self._state.ready and self.node.may_act:
             self._is_crowded = False
-            await self._act(everything=False)
+            await self._act_on_news()
 
     def _note_unpublished(self) -> None:
         """Log why clusters have no primary in the directory, where applications look it up."""
@@ -234,35 +252,42 @@ class RecoveryApp:
         if self._unpublished.due(reasons, utc_now()):
             log.info("recovery.not_published", extra={"clusters": sum(reasons.values()), "reasons": dict(reasons)})
 
-    async def _recover(self, finding: Finding) -> None:
-        recovery = recovery_of_finding(self.node, finding, self._passed_gates(finding))
-        # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
-        period = self._policies.policy(finding.cluster_id).block_period
-        promoting = promotes(finding, self._gate_context(finding))
-        await self._recoveries.run(recovery, period if promoting else NO_BLOCK)
-
-    async def _publish(self, primary: PublishedPrimary) -> None:
+    async def _publish(self, cluster_id: str, record: PublishedPrimary | None, writer: Instance) -> None:
         async with self._publishing:
-            guard = self.node.lease.guard()
-            if guard is None:
+            guard, snapshot = self.node.lease.guard(), self._state.snapshot
+            if guard is None or cluster_id not in snapshot.clusters:
                 return
+            alias = self._state.lasting_alias(cluster_id, snapshot.clusters[cluster_id].alias)
+            epoch = record.epoch if record is not None else 0
+            primary = PublishedPrimary(cluster_id, alias, writer.key, writer.server_uuid, epoch)
+            notes = notes_of_publication(record, snapshot.members(cluster_id), writer)
             # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.
-            published = await self.node.publish(str(new_uuid()), guard.token, primary)
-        facts = {"cluster": primary.cluster_id, "instance": str(primary.endpoint), "epoch": published.epoch}
+            published = await self.node.publish(str(new_uuid()), guard.token, primary, notes=notes)
+        facts = {"cluster": cluster_id, "instance": str(writer.key), "epoch": published.epoch}
         log.info("recovery.primary_published", extra=facts)
 
+    async def _note(self, record: PublishedPrimary, decision: Decision) -> None:
+        async with self._publishing:
+            if (guard := self.node.lease.guard()) is None:
+                return
+            stored = await self.node.consensus.note_members(guard.token, record, decision.notes, decision.removed)
+        self._noted[record.cluster_id] = record.version, decision.notes, decision.removed
+        self._state.change_primaries([stored], first=False)
+        for member in stored.members:
+            if (before := record.member(member.server_uuid)) is None or before.role is not member.role:
+                facts = {"cluster": record.cluster_id, "instance": str(member.endpoint), "role": member.role.value}
+                log.info("recovery.role_noted", extra=facts)
+
     def blocked(self, cluster: str) -> list[BlockedFinding]:
-        """Return every blocked finding with the state of each gate; by cluster, then endpoint.
+        """Return everything that the decisions wait for, with the state of each gate; by cluster, then endpoint.
 
         Args:
             cluster: Only this one: its id or exact alias; empty = all.
         """
-        cluster_id = self._state.cluster_of(cluster)
-        all_blocked = self._blockers.blocked(utc_now())
-        chosen = (blocked_finding for blocked_finding in all_blocked if cluster_id in ("", blocked_finding.cluster_id))
-        return [
-            replace(blocked_finding, gates=self._blockers.gates(blocked_finding.instance)) for blocked_finding in chosen
-        ]
+        cluster_id, decisions = self._state.cluster_of(cluster), self.decisions
+        due = (key for key in decisions.unsettled() if key not in self._urgent)
+        waits = decisions.dated((wait for key in due for wait in decisions.decide(key).waits), utc_now())
+        return decisions.with_gates([wait for wait in waits if cluster_id in ("", wait.blocked.cluster_id)])
 
     def note_refused(self, attempt: Attempt) -> None:
         """Record a refused request; without a cluster, that of its instance is used."""
@@ -280,29 +305,24 @@ class RecoveryApp:
 
     def _gate_context(self, finding: Finding, *, with_brake: bool = True) -> GateContext:
         records = self._state.records_about(finding.cluster_id, finding.instance)
-        last = last_failure(finding, records)
+        snapshot, record = self._state.snapshot, self._state.primaries.get(finding.cluster_id)
         return GateContext(
             leadership=self._state.leadership,
             lease_live=self.node.lease.live,
             policy=self._policies.policy(finding.cluster_id, finding.instance),
             records=records,
             now=utc_now(),
-            superseded=why_superseded(finding, self._state.snapshot, self._state.primaries),
+            superseded=why_superseded(finding, snapshot, record),
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
             registry=self._state.registry,
             pause=self._state.pause_of(finding.cluster_id, utc_now()),
             brake=self._policies.brake,
             paused_until=self._paused_until() if with_brake else None,
             vetoed=self._detecting.veto(finding),
-            keeps_primary=keeps_primary(finding, self._state.snapshot, self._state.primaries),
-            conditions_changed=last is not None and self._have_conditions_changed(last),
-            promotion_in_doubt=promotion_in_doubt(last, self._state.snapshot) if last is not None else "",
+            keeps_primary=keeps_primary(finding, snapshot, record),
+            member=self._state.member_at(finding.cluster_id, finding.instance)
+            or self._state.unrecorded.get(finding.instance),
         )
-
-    def held_back(self, primary: PublishedPrimary) -> str:
-        """Return the gate that would block an automatic failover if a primary failed now; empty = none."""
-        dead = Finding(primary.cluster_id, primary.alias, primary.endpoint, "DEAD_PRIMARY", "DeadMaster", True)
-        return gate_ahead(dead, self._gate_context(dead))
 
     def gates_ahead(self, primary: Instance, observation: Observation) -> list[Closed]:
         """Return the gates of its cluster that would be closed if a primary failed now, and these nodes saw that."""
@@ -313,8 +333,3 @@ class RecoveryApp:
     def _paused_until(self) -> datetime | None:
         begun = sum(1 for cluster in self._recoveries.clusters if self._state.open_record(cluster) is None)
         return self._policies.brake.until(self._state.records.values(), utc_now(), begun)
-
-    def _have_conditions_changed(self, last: Record) -> bool:
-        replicas = self._policies.topology().direct_replicas(last.recovery.failed)
-        policy = policy_lines(self._policies.policy(last.recovery.cluster_id))
-        return self._conditions.changed(last, conditions_of(replicas, policy), utc_now())

@@ -1,4 +1,4 @@
-"""Creates the records of new recoveries: for a finding, a request, or a server that came back. Nothing is started."""
+"""Creates the records of new recoveries: for a decision or a request. Nothing is started."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.situation import instance_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import running_span
@@ -77,48 +79,44 @@ def requested_change(node: RecoveryNode, plan: ChangePlan, request: ChangeReques
     )
 
 
-def fence_of_former(node: RecoveryNode, primary: PublishedPrimary, former: Instance) -> Recovery:
+def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateState, ...]) -> Recovery:
+    """Return the automatic recovery that a decision calls for, on the condition that the record has not changed."""
+    finding, snapshot = action.finding, node.state.snapshot
+    record = node.state.primaries.get(finding.cluster_id)
+    recovery = recovery_of_finding(node, finding, gates)
+    if not action.is_reported and not recovery.kind.counts_as_promotion:
+        recovery = replace(recovery, orchestrator_code="", detect_time=recovery.start_time)
+    if action.row is Row.ADOPT:
+        recovery = replace(recovery, terms=Terms(target=action.target))
+    elif action.target is not None:
+        server = instance_of(snapshot, action.server)
+        recovery = replace(
+            recovery,
+            successor=action.target,
+            successor_server_uuid=snapshot.uuid_of(action.target),
+            loss=_acknowledged_until_replaced(node, server),
+            extra=_known_errant(node, server) if recovery.kind.attaches else None,
+        )
+    return replace(recovery, expected_version=record.version if record is not None else None)
+
+
+def requested_attachment(
+    node: RecoveryNode, kind: RecoveryKind, primary: PublishedPrimary, server: Instance, **origin: str
+) -> Recovery:
+    """Return a new rejoin or rebuild; `origin` is its `recovery_id` and `started_by`."""
     return _new(
         node,
-        RecoveryKind.FORMER_PRIMARY,
+        kind,
         primary.cluster_id,
-        former.key,
+        server.key,
         cluster_alias=primary.alias,
-        failed_server_uuid=former.server_uuid,
+        failed_server_uuid=server.server_uuid,
         successor=primary.endpoint,
         successor_server_uuid=primary.server_uuid,
-        loss=_acknowledged_until_replaced(node, former),
+        loss=_acknowledged_until_replaced(node, server),
+        extra=_known_errant(node, server),
+        **origin,
     )
-
-
-def attachment(
-    node: RecoveryNode,
-    kind: RecoveryKind,
-    primary: PublishedPrimary,
-    former: Instance,
-    *,
-    recovery_id: str = "",
-    started_by: str = AUTOMATIC,
-) -> Recovery:
-    """Return a new rejoin or rebuild."""
-    fence, extra = fence_of_former(node, primary, former), _known_errant(node, former)
-    identified = replace(fence, recovery_id=recovery_id or fence.recovery_id)
-    return replace(identified, kind=kind, started_by=started_by, extra=extra)
-
-
-def reopening(node: RecoveryNode, primary: PublishedPrimary) -> Recovery:
-    return _new(
-        node,
-        RecoveryKind.RESTARTED_PRIMARY,
-        primary.cluster_id,
-        primary.endpoint,
-        cluster_alias=primary.alias,
-        failed_server_uuid=primary.server_uuid,
-    )
-
-
-def reconciliation(node: RecoveryNode, primary: PublishedPrimary) -> Recovery:
-    return replace(reopening(node, primary), kind=RecoveryKind.RECONCILE, expected_epoch=primary.epoch)
 
 
 def _new(

@@ -87,7 +87,13 @@ class RecoveryNode:
             self.policies.topology(), failed, utc_now(), automatic=automatic, has_agent=self.agents.watches(failed)
         )
         policy = self.policies.planning(situation.cluster_id)
-        return replace(situation, policy=policy, former_primaries=self.state.former_primaries(situation.cluster_id))
+        member = self.state.member_at(situation.cluster_id, failed)
+        return replace(
+            situation,
+            policy=policy,
+            former_primaries=self.state.former_primaries(situation.cluster_id),
+            failed_uuid=member.server_uuid if member is not None else "",
+        )
 
     async def publish(
         self,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -23,6 +23,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine, SideEffects
 from services.recovery.core.hooks import HookPoint
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
+from services.recovery.core.model.member import Member
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.trace import trace_ids
@@ -185,13 +186,18 @@ class Recoveries:
             await asyncio.wait([task], timeout=_PREEMPTION_S)
 
     async def run(
-        self, recovery: Recovery, block_period: timedelta = NO_BLOCK, registered: asyncio.Future[Recovery] | None = None
+        self,
+        recovery: Recovery,
+        block_period: timedelta = NO_BLOCK,
+        registered: asyncio.Future[Recovery] | None = None,
+        notes: Sequence[Member] = (),
     ) -> None:
         """Register a new recovery and run it to its end.
 
         Args:
             block_period: How old the last promotion in its cluster must be.
             registered: Called with the recovery as soon as it is registered.
+            notes: Changes of the record of its cluster, written with the registration.
 
         Raises:
             LeaseLost: The recovery was interrupted.
@@ -203,11 +209,14 @@ class Recoveries:
         guard = self._node.lease.guard()
         if guard is None:
             raise LeaseLost("the lease expired before the recovery started")
+        member = self._node.state.member_at(recovery.cluster_id, recovery.failed)
+        if member is not None and recovery.kind.begins_with_freeze:  # Another server may have its address.
+            recovery = replace(recovery, failed_server_uuid=member.server_uuid)
         policy = policy_lines(self._node.policies.policy(recovery.cluster_id))
         runner = self._runner(replace(recovery, fencing_token=guard.token, policy=policy), guard)
         registry = self._node.state.registry
         try:
-            actions = await runner.register(block_period, registry.policy_revision)
+            actions = await runner.register(block_period, registry.policy_revision, notes)
         except RecoveryForbidden as forbidden:
             if recovery.started_by == AUTOMATIC:  # A repeated request starts it again.
                 self._forbidden[recovery.cluster_id, recovery.failed] = registry, utc_now(), forbidden

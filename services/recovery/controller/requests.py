@@ -18,8 +18,8 @@ from dataclasses import replace
 
 from services.recovery.controller.current_readings import members_around, with_configuration
 from services.recovery.controller.new_recoveries import (
-    attachment,
     recovery_of_finding,
+    requested_attachment,
     requested_change,
     requested_recovery,
 )
@@ -31,7 +31,6 @@ from services.recovery.core.change.server_changes import transactions_to_inject
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
 from services.recovery.core.durability import why_unattainable
 from services.recovery.core.engine.dry_run import plan
-from services.recovery.core.left_behind import absence_of, unfinished_copy
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -49,9 +48,10 @@ from services.recovery.core.model.errors import (
     TooLateToCancel,
 )
 from services.recovery.core.model.finding import Finding, GateState
+from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.situation import Situation, dead_between, descendants_below
@@ -190,7 +190,9 @@ class Requests:
             raise PlanRefused(
                 str(server.key), planned.refusal or PlanRefusal.PRIMARY_NOT_FOUND, planned.refusal_reason, {}
             )
-        recovery = attachment(self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner)
+        recovery = requested_attachment(
+            self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
+        )
         return await self._start(recovery, epoch)
 
     async def start_rebuild(
@@ -212,7 +214,9 @@ class Requests:
             raise PlanRefused(str(server.key), planned.refusal, planned.refusal_reason, {})
         self._policies.require(server.cluster_id, server.key)
         primary = self._state.primaries[self._state.cluster_of(cluster) or server.cluster_id]
-        recovery = attachment(self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner)
+        recovery = requested_attachment(
+            self._node, planned.kind, primary, server, recovery_id=request_id, started_by=owner
+        )
         return await self._start(recovery, epoch)
 
     async def plan_rebuild(self, instance: InstanceKey, cluster: str) -> Plan:
@@ -226,13 +230,7 @@ class Requests:
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
         """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""
-        server = situation.failed
-        copy = unfinished_copy(absence_of(server, self._state.records_about(situation.cluster_id, server)))
-        if situation.kind is RecoveryKind.REJOIN and copy is not None and copy.acknowledgement is None:
-            reason = (
-                f"a copy to {server} was not completed: `primacy rebuild {server}`; if it was restored since,"
-                f" `primacy acknowledge {copy.recovery.recovery_id} --comment WHY` allows the rejoin"
-            )
+        if situation.kind is RecoveryKind.REJOIN and (reason := self._why_half_copied(situation)):
             return refused(situation, (), PlanRefusal.VETO, reason)
         listed = self._state.primaries.get(situation.cluster_id)
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
@@ -242,12 +240,34 @@ class Requests:
             others = [server for server in affected if server.key != situation.failed]
             read = await asyncio.gather(*(self._node.executor.read(server) for server in others))
             snapshot = snapshot.with_instances(read)
+        if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
+            reason = f"another server has the address of the primary {listed.endpoint}: see `primacy blockers`"
+            return refused(situation, (), PlanRefusal.VETO, reason)
         records = [record for record in self._state.records.values() if record.recovery.failed == situation.failed]
         newest = max(
             (record for record in records if record.recovery.extra), key=lambda record: record.log_index, default=None
         )
         extra = newest.recovery.extra if newest is not None else None
         return self._dry_run(replace(situation, snapshot=snapshot, target=present, extra=extra))
+
+    def _why_half_copied(self, situation: Situation) -> str:
+        """Return why the GTIDs of a server prove nothing about its tables; empty if they do."""
+        server = situation.failed
+        member = self._state.member_at(situation.cluster_id, server)
+        if member is None or member.role is not Role.COPYING:
+            return ""
+        reason = f"a copy to {server} was not completed: `primacy rebuild {server}`"
+        records = self._state.records_about(situation.cluster_id, server)
+        copies = (
+            record
+            for record in records
+            if record.recovery.failed == server and record.recovery.last_step(StepKind.COPY)
+        )
+        copy = max(copies, key=lambda record: record.register_time or situation.now, default=None)
+        if copy is None:
+            return reason
+        acknowledge = f"`primacy acknowledge {copy.recovery.recovery_id} --comment WHY`"
+        return "" if copy.acknowledgement else f"{reason}; if it was restored since, {acknowledge} allows the rejoin"
 
     def _primary_of(self, name: str) -> tuple[Instance, Cluster]:
         """Return the primary of a cluster, given its ID, its alias or a member."""
@@ -280,7 +300,7 @@ class Requests:
             self._policies.require(finding.cluster_id, failed)
         if finding is None or not finding.actionable or finding.recovery is None:
             raise NoActionableFinding(str(failed), self._why_not(failed, finding))
-        superseded = why_superseded(finding, self._state.snapshot, self._state.primaries)
+        superseded = why_superseded(finding, self._state.snapshot, self._state.primaries.get(finding.cluster_id))
         if superseded:
             raise NoActionableFinding(str(failed), superseded)
         record = self._state.open_record(finding.cluster_id)
@@ -366,6 +386,7 @@ class Requests:
             entry.endpoint if entry is not None else None,
             policy=planning,
             former_primaries=self._state.former_primaries(instance.cluster_id),
+            member_uuid=self._node.situation(instance.key).failed_uuid,
         )
         for group in affected(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))

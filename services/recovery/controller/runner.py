@@ -19,6 +19,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import complete_fence, rescue
+from services.recovery.core.cluster.record import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
 from services.recovery.core.commands import (
     Command,
     FenceCommand,
@@ -33,6 +34,7 @@ from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.hooks import HookCall
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
@@ -161,23 +163,26 @@ class RecoveryRunner:
     def recovery(self) -> Recovery:
         return self._machine.recovery
 
-    async def register(self, block_period: timedelta, policy_revision: int = 0) -> Actions:
+    async def register(
+        self, block_period: timedelta, policy_revision: int = 0, notes: Sequence[Member] = ()
+    ) -> Actions:
         """Start a new recovery and register it with its first steps; return the next actions.
 
         Args:
             policy_revision: Log index of the policies used for the decision; 0 = none.
+            notes: Changes of the record on which the decision rests.
 
         Raises:
             RecoveryOpen, AntiFlapping, RecoveryForbidden: The log refused it.
             LeaseLost: It may not start.
         """
         try:
-            return await self._register(block_period, policy_revision)
+            return await self._register(block_period, policy_revision, notes)
         except BaseException:  # Also after a cancellation: the sessions opened in advance are not needed.
             self._release()
             raise
 
-    async def _register(self, block_period: timedelta, policy_revision: int) -> Actions:
+    async def _register(self, block_period: timedelta, policy_revision: int, notes: Sequence[Member]) -> Actions:
         snapshot, recovery = self._newest.snapshot(), self._machine.recovery
         failed = snapshot.instances.get(recovery.failed)
         if failed is not None and recovery.change is None:
@@ -188,9 +193,10 @@ class RecoveryRunner:
             await self._newest.renew(recovery, self._now())
         actions = self._machine.start(self._newest.snapshot(), self._now())
         self._propose(actions)
-        recovery = self._machine.recovery
+        recovery, notes = self._machine.recovery, [*notes, *self._notes_of(actions.record)]
         record = await self._repeat(
-            lambda: self._node.consensus.register(recovery, actions.record, block_period, policy_revision), begins=True
+            lambda: self._node.consensus.register(recovery, actions.record, block_period, policy_revision, notes),
+            begins=True,
         )
         self._node.state.note_record(record)  # Before its fence: a gate stays closed only while a recovery is open.
         self._machine.registered(self._now())
@@ -245,10 +251,14 @@ class RecoveryRunner:
             self._release()
             if self._rollback is not None and not self._rollback.done():
                 self._rollback.set_exception(LeaseLost("the recovery ended before it could be cancelled"))
-        if stopped is not None:
-            raise stopped  # Before Python 3.11.4, an error that is raised in `except*` is wrapped in a group again.
-        recovery = self._machine.recovery
-        record = await self._repeat(lambda: self._node.consensus.close(recovery))
+        if stopped is not None:  # Before Python 3.11.4, `except*` wraps what its block raises in another group.
+            raise stopped
+        recovery, notes = self._machine.recovery, notes_of_end(self._record_of_cluster, self._machine.run)
+        record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))
+        state = self._node.state
+        if state.member_at(recovery.cluster_id, recovery.failed) is None:
+            known = state.unrecorded.get(recovery.failed, Member("", recovery.failed, Role.REPLICA))
+            state.unrecorded[recovery.failed] = with_back_off(known, recovery, self._now())
         log.info("recovery.closed", extra={**_facts(recovery), "state": recovery.state.value, "error": recovery.error})
         return record
 
@@ -317,7 +327,7 @@ class RecoveryRunner:
         skipped = [replace(step, state=StepState.SKIPPED, outcome=_HANDED_OVER) for step in intended]
         recovery, steps = self._machine.recovery, (*ended, *skipped)
         if steps:
-            await self._repeat(lambda: self._node.consensus.record(recovery, steps))
+            await self._repeat(lambda: self._node.consensus.record(recovery, steps, self._notes_of(steps)))
         raise LeaseLost(_HANDED_OVER)
 
     async def _run(self, actions: Actions, tasks: asyncio.TaskGroup) -> None:
@@ -434,8 +444,9 @@ class RecoveryRunner:
         primary = PublishedPrimary(recovery.cluster_id, alias, successor, server_uuid, epoch=0)
         # One request ID for all attempts of all leaders, so that the primary is published only once.
         request_id = str(uuid.uuid5(uuid.UUID(recovery_id), str(successor)))
-        token, publish = self._guard.token, self._node.publish
-        published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id))
+        token, publish, run = self._guard.token, self._node.publish, self._machine.run
+        notes = notes_of_publication(self._record_of_cluster, run.situation().cluster, run.successor, recovery)
+        published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
         if published.recovery_id != recovery_id:
             outcome = f"{published.endpoint} stays the primary of epoch {published.epoch}"
             return PublishResult(number, StepState.SKIPPED, outcome, epoch=published.epoch)
@@ -462,8 +473,15 @@ class RecoveryRunner:
     async def _record(self, actions: Actions) -> None:
         begins = any(step.state is StepState.RUNNING for step in actions.record)
         self._propose(actions)
-        recovery = self._machine.recovery
-        await self._repeat(lambda: self._node.consensus.record(recovery, actions.record), begins=begins)
+        recovery, notes = self._machine.recovery, self._notes_of(actions.record)
+        await self._repeat(lambda: self._node.consensus.record(recovery, actions.record, notes), begins=begins)
+
+    @property
+    def _record_of_cluster(self) -> PublishedPrimary | None:
+        return self._node.state.primaries.get(self.recovery.cluster_id)
+
+    def _notes_of(self, steps: Sequence[Step]) -> list[Member]:
+        return notes_of_steps(self._record_of_cluster, self._machine.run, steps)
 
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())

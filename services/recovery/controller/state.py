@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Final, Generic, TypeVar
@@ -16,12 +16,14 @@ from typing import Final, Generic, TypeVar
 from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.core.cluster.attempts import EVERY, RecoveryFilter
+from services.recovery.core.cluster.record import member_at
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
-from services.recovery.core.model.member import Pause
+from services.recovery.core.model.member import REPLACED, Member, Pause
 from services.recovery.core.model.recovery import Record, Recovery
 from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.topology.instance import Instance, cluster_of_member, is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -44,8 +46,8 @@ class NodeState:
     Attributes:
         registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
-        passed_over: Servers that may be writable although the directory never had them, with the cluster: a recovery
-            may have promoted them before it chose another one or failed; or they were replaced without ever being read.
+        changed_times: When each server was last changed by a recovery, or its cluster got another primary.
+        unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
         staleness: The age of analysis' newest reading at its last message; None: not known.
         synced: Names of the parts that were received at least once.
@@ -60,13 +62,16 @@ class NodeState:
     staleness: timedelta | None = None
     publications: int = 0
     judgements: int = 0
-    passed_over: set[tuple[str, InstanceKey]] = field(default_factory=set)
+    changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
+    unrecorded: dict[InstanceKey, Member] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
     on_begin: Callable[[Record], None] = lambda _: None
     on_end: Callable[[Record], None] = lambda _: None
     _about: dict[str | InstanceKey, dict[str, None]] = field(default_factory=dict, repr=False)
     _open: set[str] = field(default_factory=set, repr=False)
     _versions: Counter[str] = field(default_factory=Counter, repr=False)
+    _gate_times: dict[str, datetime] = field(default_factory=dict, repr=False)
+    _cluster_ids: dict[str, str] = field(default_factory=dict, repr=False)
     _time: datetime = field(default=_EVER, repr=False)
     _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
 
@@ -98,9 +103,9 @@ class NodeState:
         """Increase the versions of clusters in which a downtime or a pause has begun or ended."""
         before, self._time = self._time, now
         downtimes = self.registry.downtimes.items()
-        self._note_changed(scope for scope, span in downtimes if holds_at(span, before) != holds_at(span, now))
+        self._note_gates(scope for scope, span in downtimes if holds_at(span, before) != holds_at(span, now))
         paused = (entry for entry in self.primaries.values() if entry.pause is not None)
-        self._versions.update(entry.cluster_id for entry in paused if entry.is_paused(before) != entry.is_paused(now))
+        self._note_gates(Scope(entry.cluster_id) for entry in paused if entry.is_paused(before) != entry.is_paused(now))
 
     def pause_of(self, cluster_id: str, now: datetime) -> Pause | None:
         """Return the pause of a cluster, unless it has expired."""
@@ -108,11 +113,19 @@ class NodeState:
         return entry.pause if entry is not None and entry.is_paused(now) else None
 
     def _note_changed(self, scopes: Iterable[Scope]) -> None:
+        self._versions.update(self._clusters_of(scopes))
+
+    def _note_gates(self, scopes: Iterable[Scope]) -> None:
+        for cluster_id in self._clusters_of(scopes):
+            self._versions[cluster_id] += 1
+            self._gate_times[cluster_id] = utc_now()
+
+    def _clusters_of(self, scopes: Iterable[Scope]) -> Iterator[str]:
         for scope in scopes:
             if scope.instance is None:
-                self._versions[scope.cluster_id or _WHOLE] += 1
+                yield scope.cluster_id or _WHOLE
             elif (server := self._topology.instance(scope.instance)) is not None:
-                self._versions[server.cluster_id] += 1
+                yield server.cluster_id
 
     def is_failing_over(self, now: datetime) -> bool:
         """Return whether a server has just failed, or a recovery has just begun: other work should wait."""
@@ -179,7 +192,6 @@ class NodeState:
             self.records.clear()
             self._about.clear()
             self._open.clear()
-            self.passed_over.clear()
             self.synced.add("records")
         for record in records:
             self.note_record(record, stored=first)
@@ -197,9 +209,16 @@ class NodeState:
             if known is None and record.open:
                 self.on_begin(record)
             if ends:
+                self._note_end(record.recovery)
                 self.on_end(record)
-            if not record.open:
-                self.passed_over.update((record.recovery.cluster_id, key) for key in _unpublished(record.recovery))
+            if record.acknowledgement is not None and (known is None or known.acknowledgement is None):
+                self.unrecorded.pop(record.recovery.failed, None)
+
+    def _note_end(self, recovery: Recovery) -> None:
+        """Let earlier readings of the servers that a recovery has changed no longer count."""
+        end_time = (recovery.end_time if self.leadership.local else None) or utc_now()
+        changed = (step.instance for step in recovery.steps if step.instance is not None and step.hold is not None)
+        self.changed_times.update(dict.fromkeys(changed, end_time))
 
     def is_named(self, alias: str, *, other_than: str) -> bool:
         """Return whether another cluster has an alias, by the registry or the directory."""
@@ -226,13 +245,39 @@ class NodeState:
                 self.publications += known is None or _announced(known) != _announced(primary)
                 self._versions[primary.cluster_id] += known != primary
                 self.primaries[primary.cluster_id] = primary
+                self._cluster_ids.update((member.server_uuid, primary.cluster_id) for member in primary.members)
+                if known is not None:
+                    self._note_new_record(known, primary)
+
+    def _note_new_record(self, before: PublishedPrimary, record: PublishedPrimary) -> None:
+        if before.pause != record.pause:
+            self._gate_times[record.cluster_id] = utc_now()
+        if before.epoch != record.epoch:
+            servers = (self.snapshot.known_as(member.endpoint) for member in record.members)
+            self.changed_times.update(dict.fromkeys(servers, utc_now()))
+
+    def gate_time(self, cluster_id: str) -> datetime | None:
+        """Return when a downtime, the pause, a policy or a setting of a cluster last changed; None = not seen."""
+        return max(filter(None, map(self._gate_times.get, (_WHOLE, cluster_id))), default=None)
+
+    def member_of_other(self, cluster_id: str, server_uuid: str) -> Member | None:
+        """Return a server as the record of another cluster has it."""
+        record = self.primaries.get(self._cluster_ids.get(server_uuid, ""))
+        return record.member(server_uuid) if record is not None and record.cluster_id != cluster_id else None
+
+    def member_at(self, cluster_id: str, endpoint: InstanceKey) -> Member | None:
+        return member_at(self.primaries.get(cluster_id), self.snapshot, endpoint)
 
     def change_registry(self, registry: Registry, *, complete: bool) -> None:
         """Replace the registry data; it must not be used until it is `complete`."""
         before, self.registry = self.registry, registry
         self._note_changed(registry.scopes_changed_since(before))
         scopes = before.policies.keys() | registry.policies.keys()
-        self._note_changed(scope for scope in scopes if before.policies.get(scope) != registry.policies.get(scope))
+        self._note_gates(scope for scope in scopes if before.policies.get(scope) != registry.policies.get(scope))
+        if registry.downtimes is not before.downtimes:
+            self._note_gates(before.downtimes.keys() - registry.downtimes.keys())
+        if before.recoveries_off is not None and registry.recoveries_off is None:
+            self._note_gates([Scope()])
         if registry.durability is not before.durability:
             changed = (state for key, state in registry.durability.items() if state is not before.durability.get(key))
             self._note_changed(Scope(state.cluster_id) for state in changed if state.strict)
@@ -262,12 +307,13 @@ class NodeState:
         return tuple(map(self.records.__getitem__, recovery_ids))
 
     def former_primaries(self, cluster_id: str) -> frozenset[InstanceKey] | None:
-        """Return the servers of a cluster that were replaced or passed over; None: the directory does not have it."""
-        published = self.primaries.get(cluster_id)
-        if published is None:
+        """Return the members that must not take writes; None: the cluster has no record."""
+        record = self.primaries.get(cluster_id)
+        if record is None:
             return None
-        replaced = (self.snapshot.known_as(former.endpoint) for former in published.former)
-        return frozenset((*replaced, *(key for cluster, key in self.passed_over if cluster == cluster_id)))
+        return frozenset(
+            self.snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED
+        )
 
     def lasting_alias(self, cluster_id: str, alias: str) -> str:
         """Return the alias of a cluster for records and the directory.
@@ -299,34 +345,26 @@ class ClusterCache(Generic[T]):
     def __init__(self, node_state: NodeState, longest: timedelta) -> None:
         self._node_state = node_state
         self._longest = longest
-        self._kept: dict[str | InstanceKey, tuple[object, tuple[int, int], Registry, datetime, T]] = {}
+        self._kept: dict[Hashable, tuple[tuple[int, int], Registry, datetime, T]] = {}
 
-    def get(self, key: str | InstanceKey, cluster_id: str, basis: object, now: datetime, compute: Callable[[], T]) -> T:
-        """Return the result with this key; `basis` is what it depends on besides the cluster."""
-        registry, version, kept = (
-            self._node_state.registry,
-            self._node_state.version_of(cluster_id),
-            self._kept.get(key),
-        )
-        is_recent = kept is not None and timedelta() <= now - kept[3] < self._longest
-        if kept is None or not is_recent or kept[:2] != (basis, version) or kept[2] is not registry:
-            kept = self._kept[key] = basis, version, registry, now, compute()
-        return kept[4]
+    def get(self, key: Hashable, cluster_id: str, now: datetime, compute: Callable[[], T]) -> T:
+        """Return the result with a key, which names what it depends on besides the cluster."""
+        registry, version = self._node_state.registry, self._node_state.version_of(cluster_id)
+        kept = self._kept.get(key)
+        if kept is None or not self._is_recent(kept[2], now) or kept[0] != version or kept[1] is not registry:
+            kept = self._kept[key] = version, registry, now, compute()
+        return kept[3]
 
-    def keep(self, keys: Collection[str | InstanceKey]) -> None:
-        """Drop all other results."""
-        self._kept = {key: kept for key, kept in self._kept.items() if key in keys}
+    def drop_expired(self, now: datetime) -> None:
+        self._kept = {key: kept for key, kept in self._kept.items() if self._is_recent(kept[2], now)}
+
+    def _is_recent(self, time: datetime, now: datetime) -> bool:
+        return timedelta() <= now - time < self._longest
 
 
 def _names_in(recovery: Recovery) -> set[str | InstanceKey]:
     instances = (recovery.failed, recovery.successor, *(step.instance for step in recovery.steps))
     return {recovery.cluster_id, *(instance for instance in instances if instance is not None)}
-
-
-def _unpublished(recovery: Recovery) -> tuple[InstanceKey, ...]:
-    """Return servers that may be writable after a recovery although the directory never had them."""
-    never_read = recovery.epoch > 0 and recovery.state.promoted and not recovery.failed_server_uuid
-    return (*recovery.passed_over, recovery.failed) if never_read else recovery.passed_over
 
 
 _PROGRESS_S: Final = 1.0

@@ -19,7 +19,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.earlier_recoveries import pause_after
 from services.recovery.core.hooks import Hook, HookCall, HookFacts
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.recovery import Record, Recovery
@@ -27,6 +26,8 @@ from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
+_FIRST_PAUSE, _LONGEST_PAUSE = timedelta(seconds=5), timedelta(minutes=10)
+"""A hook that has vetoed a recovery is called again after pauses that double."""
 _CALLED_BY_LEADER: Final = timedelta(seconds=2)
 """Another leader is assumed to have called the hooks if it led for this long after a detection."""
 _NAMESPACE: Final = uuid.UUID("6d1f2b0e-6a52-4d55-9d7c-0c9b0b8a5b1d")
@@ -113,7 +114,9 @@ class Detections:
             self._known[key] = replace(known, progress=HookProgress.ENDED, problem="")
             return
         failures = known.failures + 1
-        again_at = None if vetoed_at is None else vetoed_at + pause_after(failures)
+        again_at = (
+            None if vetoed_at is None else vetoed_at + min(_LONGEST_PAUSE, _FIRST_PAUSE * 2 ** min(failures - 1, 10))
+        )
         failed = HookProgress.FAILED
         self._known[key] = replace(known, progress=failed, problem=problem, failures=failures, again_at=again_at)
 

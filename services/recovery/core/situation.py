@@ -72,6 +72,26 @@ def unreadable(instance: Instance, error: str) -> Instance:
     return replace(instance, reading=reading)
 
 
+_ABSENT: Final = "another server has its address, or it has lost its data"
+
+
+def absent(stranger: Instance, server_uuid: str) -> Instance:
+    """Return a primary that has ended and was never read, in place of the server that responds at its address."""
+    reading = Reading(error=_ABSENT, error_number=errno.ECONNREFUSED)
+    return replace(
+        stranger,
+        server_uuid=server_uuid,
+        reading=reading,
+        read_only=None,
+        executed_gtid_set="",
+        mariadb_gtid_state=None,
+    )
+
+
+def is_absent(primary: Instance) -> bool:
+    return primary.reading.error == _ABSENT
+
+
 def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
     """Return an instance as last seen; an empty one if it was never seen."""
     return snapshot.instances.get(key, Instance(key, reading=Reading(error="never seen")))
@@ -116,7 +136,8 @@ class Situation:
         maybe_promoted: Servers whose promotion by this recovery has no known result.
         made_writable: Running servers that others have made writable during this recovery.
         steps: The steps of this recovery so far.
-        former_primaries: Servers that were replaced earlier, by the directory; None: the cluster is not in it.
+        former_primaries: Members that must not take writes, by their roles; None: the cluster has no record.
+        failed_uuid: Server UUID of the member that the record has at the address of `failed`; empty = none.
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
@@ -143,6 +164,7 @@ class Situation:
     made_writable: frozenset[InstanceKey] = frozenset()
     steps: tuple[Step, ...] = ()
     former_primaries: frozenset[InstanceKey] | None = None
+    failed_uuid: str = ""
     excluded: Mapping[InstanceKey, str] = field(default_factory=dict)
     stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
     passed_over: frozenset[InstanceKey] = frozenset()

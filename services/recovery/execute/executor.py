@@ -43,7 +43,6 @@ from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.configure import configure
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
 from services.recovery.execute.queries import (
-    is_as_started,
     read_configuration,
     read_server,
 )
@@ -374,9 +373,6 @@ class MysqlExecutor:
             return await asyncio.get_running_loop().run_in_executor(pool, self._read, instance, limit, settings)
         finally:
             limit.end()
-
-    async def is_as_started(self, instance: Instance) -> bool | None:
-        return await self._ask(instance, lambda session: is_as_started(session, instance), otherwise=None)
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:

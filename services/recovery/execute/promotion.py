@@ -9,12 +9,12 @@ from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.commands import PromoteResult, StepResult
-from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import EnableEvent, Operations, SetReadOnly, SetSemiSync, apply_all
 from services.recovery.core.positions import channel_from, kept, salvage
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_read_lock
-from services.recovery.execute.queries import is_as_started, read_semi_sync
+from services.recovery.execute.queries import read_semi_sync
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.topology.channel import ThreadState
@@ -124,15 +124,13 @@ def _send_without_waiting(work: AnyWork, operations: Operations, *, in_pair: boo
 def make_writable(work: AnyWork) -> StepResult:
     """Make a read-only primary writable; a server that has become a replica is not changed."""
     state = work.read()
-    if state.channels_in_use:
+    if any(channel.source != work.command.step.source for channel in state.channels_in_use):
         sources = ", ".join(str(channel.source) for channel in state.channels)
         return work.failed(f"it replicates from {sources}: it is no longer a primary")
     if state.read_only is False and not state.super_read_only:
         admit_writes(work)
         return work.done("it was already writable")
     writable = work.command.step.operations
-    if work.command.recovery.kind is RecoveryKind.RESTARTED_PRIMARY and not is_as_started(work.session, state):
-        raise StepFailed("it was made read-only after its start, and stays read-only", writable)
     work.send_all(writable)
     admit_writes(work)
     return work.done("writable")

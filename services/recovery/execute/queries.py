@@ -28,9 +28,7 @@ from services.shared.mysql.process import process_of, select_process
 from services.shared.mysql.read_only import (
     BINDS_ADMINISTRATORS,
     exempting_privilege,
-    is_set_by_hand,
     read_only_of,
-    select_origins,
     tx_read_only_of,
 )
 from services.shared.mysql.replication_status import (
@@ -110,19 +108,6 @@ def _read_server(session: FencedSession, known: Instance) -> Instance:
     )
     state = replace(state, read_only_write_time=continued_write_time(known, state, now))
     return with_sources(state, session.servers())
-
-
-def is_as_started(session: FencedSession, instance: Instance) -> bool:
-    """Return whether a server's read-only state, on or off, is its startup value.
-
-    False: a statement changed it on the running server, or the server does not report it.
-    """
-    select = select_origins(session.dialect)
-    try:
-        origins = session.query(select)[0] if select else ()
-    except (PrivilegeMissing, StatementFailed):
-        return False
-    return bool(origins) and not any(is_set_by_hand(str(row["origin"])) for row in origins)
 
 
 def read_settings(session: FencedSession, instance: Instance) -> Instance:

@@ -261,7 +261,10 @@ _primary_from_proto = mapping(
     names=dict.fromkeys(("version", "members", "pause", "partner", "forgotten"), ""),
     without=("published_alias", "host", "port"),
 )[1]
-_member_to_proto, _member_from_proto = mapping(Member, cluster_pb2.ClusterMember)
+_member_to_proto, _member_from_proto = mapping(
+    Member, cluster_pb2.ClusterMember, names={"failed_kind": ""}, without=("failed_kind",)
+)
+_KINDS_BY_NAME: Final = {kind.value: kind for kind in RecoveryKind}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
 _LONGEST_POSITION: Final = 16_000
 """Maximum length of a position in the record of a cluster."""
@@ -327,7 +330,9 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> PublishedPrimary:
     return _primary_from_proto(
         message.primary,
         version=message.version,
-        members=tuple(map(_member_from_proto, message.members)),
+        members=tuple(
+            _member_from_proto(member, failed_kind=_KINDS_BY_NAME.get(member.failed_kind)) for member in message.members
+        ),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         partner=message.partner,
         forgotten=frozenset(server.server_uuid for server in message.forgotten),
@@ -341,10 +346,14 @@ def roles_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]
 
 def members_to_proto(members: Iterable[Member]) -> list[cluster_pb2.ClusterMember]:
     """Return members as messages. A position that is too long becomes unknown, so that the role is still stored."""
-    return [
-        _member_to_proto(member if len(member.position) <= _LONGEST_POSITION else replace(member, position=""))
-        for member in members
-    ]
+    messages = []
+    for member in members:
+        message = _member_to_proto(
+            member if len(member.position) <= _LONGEST_POSITION else replace(member, position="")
+        )
+        message.failed_kind = member.failed_kind.value if member.failed_kind is not None else ""
+        messages.append(message)
+    return messages
 
 
 def leadership_from_proto(message: consensus_pb2.WatchLeaderResponse) -> ConsensusLeader:

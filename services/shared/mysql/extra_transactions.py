@@ -63,9 +63,9 @@ def lost_own(server: Instance, primary: Instance) -> str:
     position = newest_by_server(server.executed_gtid_set) if server.mariadb_gtid_state else {}
     reached = {domain: last for (domain, _), last in position.items()}
     return ",".join(
-        f"{domain}-{writer}-{reached[domain] + 1}-{last}"
+        f"{domain}-{writer}-{reached.get(domain, 0) + 1}-{last}"
         for (domain, writer), last in _newest_known(primary).items()
-        if writer == server.server_id and last > reached.get(domain, last)
+        if writer == server.server_id and server.mariadb_gtid_state and last > reached.get(domain, 0)
     )
 
 

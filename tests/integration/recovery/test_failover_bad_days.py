@@ -227,7 +227,7 @@ async def candidate_dies_in_the_middle_of_its_promotion(node_state: LabWorld, fl
     finished = await promoted_while(node_state, token, partial(end, r1), 1)  # What makes it writable is not answered.
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED_WITH_LOSSES, key_of(r2)), finished
     assert newest(finished, StepKind.PROMOTE, r1).state is StepState.UNKNOWN
-    assert finished.passed_over == (key_of(r1),)
+    assert finished.maybe_promoted == {key_of(r1)}
     assert await is_writable(r2)
 
 

@@ -469,21 +469,22 @@ async def test_locks_of_applications_and_their_limits_delay_no_promotion(deploy:
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-async def test_only_a_primary_that_was_started_read_only_is_made_writable(deploy: Deploy, flavor: Flavor) -> None:
+async def test_a_restart_changes_the_process_and_a_statement_does_not(deploy: Deploy, flavor: Flavor) -> None:
     node_state = await deploy("p", flavor=flavor, options=("--read-only=ON",))
     p = node_state.fleet.primary
-    await p.restart()  # The lab itself sets it while the server runs.
-    await node_state.look()
-    assert await node_state.executor.is_as_started(node_state.snapshot.instances[key_of(p)])
-    recovery = new_recovery(key_of(p), 7, RecoveryKind.RESTARTED_PRIMARY)
-    reopened = await node_state.execute(recovery)
+
+    async def process() -> int:
+        await node_state.look()
+        return node_state.snapshot.instances[key_of(p)].process
+
+    first = await process()
+    await p.execute("SET GLOBAL read_only = ON", "DO SLEEP(1.1)")
+    assert await process() == first != 0
+    await p.restart()
+    assert await process() > first
+    reopened = await node_state.execute(new_recovery(key_of(p), 7, RecoveryKind.RESTARTED_PRIMARY))
     assert reopened.state is RecoveryState.SUCCEEDED, told(reopened)
     await insert(p, 1)
-    await p.execute("SET GLOBAL read_only = ON")
-    await node_state.look()
-    assert not await node_state.executor.is_as_started(node_state.snapshot.instances[key_of(p)])
-    left = await node_state.execute(replace(recovery, recovery_id=str(uuid.uuid4())))
-    assert (left.state, await is_writable(p)) == (RecoveryState.FAILED, False), told(left)
 
 
 @pytest.mark.mysql

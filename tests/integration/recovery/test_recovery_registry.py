@@ -123,7 +123,7 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     assert "flapping" in closed_gates()
     await beside.switch("off")  # Or it would begin in the moment in which that is taken note of.
     await eventually(lambda: blocked() == [BlockerKind.RECOVERIES_DISABLED], within=10)
-    decide = beside.app.decisions
+    decide = beside.app.operator_actions
     assert await decide.acknowledge("ada", "seen", RecoverySelection(cluster_id="shop")) == 1
     assert await decide.acknowledge("bob", "me too", RecoverySelection()) == 0
     kept = await eventually(lambda: beside.node_state.records[stop.recovery_id].acknowledgement, within=10)

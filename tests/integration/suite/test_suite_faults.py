@@ -133,7 +133,9 @@ async def test_former_primary_with_its_old_replicas_gets_its_role_back_only_from
             assert 0 in await primary.rows()
             assert not await primary.sql("SHOW REPLICA STATUS")
         else:
+            await sites.require(f"pause {CLUSTER} --reason test")
             await former.promote()
+            await sites.require(f"resume {CLUSTER} --accept-loss")
 
             async def is_published() -> bool:
                 return await sites.primary() is former

@@ -11,6 +11,7 @@ from services.consensus.core.state import commands
 from services.consensus.core.state.clusters import ClusterRecord, ClusterRecords, ForgottenMember
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, Role
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.key import InstanceKey
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -62,13 +63,23 @@ def _records(entries: dict[str, PublishedPrimary]) -> Iterator[ClusterRecords]:
 
 def _stored(member: Member) -> commands.ClusterMember:
     next_try_ms = None if member.next_try_time is None else (member.next_try_time - _EPOCH) // _MILLISECOND
-    role = commands.Role[member.role.name]
+    role, kind = commands.Role[member.role.name], member.failed_kind.value if member.failed_kind else ""
     return commands.ClusterMember(
-        member.server_uuid, str(member.endpoint), role, member.process, member.failures, next_try_ms, member.position
+        member.server_uuid,
+        str(member.endpoint),
+        role,
+        member.process,
+        member.failures,
+        next_try_ms,
+        member.position,
+        kind,
     )
 
 
 def _member(stored: commands.ClusterMember) -> Member:
     next_try_time = None if stored.next_try_ms is None else _EPOCH + stored.next_try_ms * _MILLISECOND
     endpoint, role = InstanceKey.parse(stored.endpoint), Role[stored.role.name]
-    return Member(stored.server_uuid, endpoint, role, stored.process, stored.failures, next_try_time, stored.position)
+    kind = RecoveryKind(stored.failed_kind) if stored.failed_kind else None
+    return Member(
+        stored.server_uuid, endpoint, role, stored.process, stored.failures, next_try_time, stored.position, kind
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 
 from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.commands import Command, StepResult
@@ -11,6 +12,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.step import StepKind
 from services.recovery.ports import LockOut
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.support.recovery.fleet import FakeFleet
@@ -31,7 +33,6 @@ class FakeExecutor:
         awaited: Servers that were waited for, by name, with the token.
         answers: While it is not set, nobody who is waited for answers.
         standing_by: Servers at which sessions stand open, by name.
-        set_by_hand: Servers that somebody made read-only, or writable, while they were running.
         held_until_ns: For how long each command was told to wait for an older executor.
     """
 
@@ -49,12 +50,7 @@ class FakeExecutor:
         self.answers = asyncio.Event()
         self.answers.set()
         self.standing_by: list[str] = []
-        self.set_by_hand: set[InstanceKey] = set()
         self.held_until_ns: dict[int, int | None] = {}
-
-    async def is_as_started(self, instance: Instance) -> bool:
-        """Return whether nobody set how it takes writes."""
-        return instance.key not in self.set_by_hand
 
     def prepare(self, failed: Instance, replicas: Sequence[Instance], token: int) -> None:
         """Do nothing."""
@@ -91,6 +87,8 @@ class FakeExecutor:
         await asyncio.sleep(0)
         await self.answers.wait()
         found = await self.read(instance)
+        if found.reading.last_check_valid:
+            found = replace(found, reading=replace(found.reading, last_seen_time=utc_now()))
         writable = found.reading.last_check_valid and found.read_only is False
         planned = lock_out() if writable else None
         if planned is not None:

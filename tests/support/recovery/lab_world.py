@@ -309,7 +309,6 @@ class Meddler:
         self.prepare = executor.prepare
         self.read = executor.read
         self.details = executor.details
-        self.is_as_started = executor.is_as_started
         self.keep_sessions = executor.keep_sessions
         self.await_answer = executor.await_answer
         self.running = executor.running

@@ -12,7 +12,7 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
-from tests.support.recovery.topologies import NOW, READ, SEEN, UNREADABLE, primary, replica
+from tests.support.recovery.topologies import NOW, READ, SEEN, UNREADABLE, primary, record_of, replica
 
 CENTERS: Final = 4
 PER_CLUSTER: Final = 12
@@ -46,7 +46,13 @@ class LargeFleet:
     def published(self) -> list[PublishedPrimary]:
         """Return the directory that names them all."""
         return [
-            PublishedPrimary(each.cluster_id, f"shop{number}", each.key, each.server_uuid, 1, publish_time=SEEN)
+            replace(
+                record_of(each, *(server for server in self.snapshot.members(each.cluster_id) if server.channels)),
+                cluster_id=each.cluster_id,
+                alias=f"shop{number}",
+                epoch=1,
+                publish_time=SEEN,
+            )
             for number, each in enumerate(self.primaries)
         ]
 

@@ -14,13 +14,14 @@ from google.protobuf.message import Message
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import HookCall, HookOutcome
-from services.recovery.core.model.finding import ConsensusLeader, Finding
+from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.recovery import InterruptedStep, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode
+from services.shared.runtime.clock import utc_now
 from tests.support.eventually import eventually
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
@@ -98,8 +99,29 @@ class Node:
         self.node_state.change_registry(Registry(), complete=True)
 
     def find(self, finding: Finding = FINDING) -> None:
-        """Let analysis say something."""
+        """Let analysis report a finding, after a probe of its server."""
+        if (server := self.node_state.snapshot.instances.get(finding.instance)) is not None:
+            probed = replace(server, reading=replace(server.reading, last_attempted_check_time=utc_now()))
+            self.node_state.change_topology(1, [probed], (), (), ())
         self.node_state.change_findings((finding,), (), first=False)
+        self.app.consider()
+
+    def publish(self, record: PublishedPrimary) -> None:
+        """Let consensus have the record of a cluster."""
+        self.consensus.primaries[record.cluster_id] = record
+        self.node_state.change_primaries([record], first=False)
+        self.app.consider()
+
+    def probe(self) -> None:
+        """Let discovery read every server now."""
+        now = utc_now()
+        servers = [
+            replace(server, reading=replace(server.reading, last_checked_time=now, last_seen_time=now))
+            if server.reading.last_check_valid
+            else replace(server, reading=replace(server.reading, last_checked_time=now))
+            for server in self.fleet.servers.values()
+        ]
+        self.node_state.change_topology(1, servers, (), (), ())
         self.app.consider()
 
     def apply_registry(self, *items: Message) -> None:
@@ -109,7 +131,8 @@ class Node:
         self.app.consider()
 
     def echo(self) -> None:
-        """Let the journal's stream say all it knows."""
+        """Let the streams of the journal and of the records of clusters deliver everything."""
+        self.node_state.change_primaries(self.consensus.primaries.values(), first=False)
         self.node_state.change_records(self._records().values(), first=True)
         self.app.consider()
 

@@ -9,6 +9,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
+from services.recovery.core.model.member import Member, Role
 from services.recovery.core.model.plan import Plan, PromotionCandidate
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
@@ -22,6 +24,7 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 NOW: Final = datetime(2026, 11, 21, 12, 0, 0, tzinfo=UTC)
 SEEN: Final = NOW - timedelta(seconds=1)
+PROCESS: Final = 1_790_000_000
 CLUSTER: Final = "6f0d1c5e-0000-4000-8000-000000000001"
 
 
@@ -65,6 +68,7 @@ def primary(**changes: Any) -> Instance:
         data_center="east",
         reading=replace(UNREADABLE, error_number=errno.ECONNREFUSED),
         uptime=timedelta(hours=1),
+        process=PROCESS,
     )
     return replace(instance, **changes)
 
@@ -102,6 +106,7 @@ def replica(name: str, received: int = 100, *, executed: int | None = None, **ch
         channels=(replace(channel, **channel_fields),),
         reading=READ,
         uptime=timedelta(hours=1),
+        process=PROCESS,
     )
     return replace(instance, **changes)
 
@@ -147,6 +152,16 @@ def snapshot(*instances: Instance) -> TopologySnapshot:
     """Return a snapshot of these instances, all in one cluster."""
     clusters: Mapping[str, Cluster] = {CLUSTER: Cluster(CLUSTER, "shop", P, len(instances))}
     return TopologySnapshot(1, NOW, clusters, {each.key: each for each in instances})
+
+
+def record_of(present: Instance, *replicas: Instance, **by_role: Instance | Sequence[Instance]) -> PublishedPrimary:
+    """Return the record of a cluster in epoch 9, with each server in the process in which it was read."""
+    roles = [(present, Role.PRIMARY), *((server, Role.REPLICA) for server in replicas)]
+    for role, servers in by_role.items():
+        roles += [(server, Role(role)) for server in ([servers] if isinstance(servers, Instance) else servers)]
+    members = tuple(Member(server.server_uuid, server.key, role, server.process) for server, role in roles)
+    former = tuple(ReplacedPrimary(server.key, server.server_uuid, 1) for server, role in roles if role is Role.DEPOSED)
+    return PublishedPrimary(CLUSTER, "shop", present.key, present.server_uuid, 9, former, version=1, members=members)
 
 
 def names(keys: Sequence[InstanceKey]) -> list[str]:

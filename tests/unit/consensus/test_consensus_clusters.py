@@ -7,6 +7,7 @@ from typing import Any
 from services.consensus.core.errors import Paused
 from services.consensus.core.state.clusters import MAX_FORGOTTEN, ForgottenMember
 from services.consensus.core.state.commands import (
+    AcknowledgeRecoveries,
     CloseRecovery,
     ClusterMember,
     Command,
@@ -157,3 +158,11 @@ def test_restore_keeps_only_the_roles_that_keep_a_server_from_taking_writes() ->
     group = Group(*(member(role.name.lower(), role) for role in Role))
     group.machine = restored(group.machine, 2, 5_000)
     assert set(group.roles().values()) == {"DEPOSED", "FENCED", "DIVERGED", "COPYING"}
+
+
+def test_acknowledgement_of_a_recovery_ends_the_back_off_of_its_server() -> None:
+    waiting = {"failures": 3, "next_try_ms": 9_000, "failed_kind": "rejoin"}
+    group = Group(member("a", Role.LEFT, **waiting), member("b", Role.LEFT, **waiting))
+    group.apply(RegisterRecovery("r1", TOKEN, "c1", "a:3306", b"", 0))
+    group.apply(AcknowledgeRecoveries("ada", "seen", cluster_id="c1"))
+    assert group.machine.clusters.get("c1").members[:2] == (member("a", Role.LEFT), member("b", Role.LEFT, **waiting))

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "48143548db5249f9c0f05fd69bd8933d"
+DIGEST = "192b353a8e163ef40be2d224d66dc529"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

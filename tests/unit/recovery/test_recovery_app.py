@@ -16,10 +16,11 @@ from services.recovery.core.model.errors import (
     RecoveryOpen,
     RecoveryUnknown,
 )
-from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, PublishedPrimary, ReplacedPrimary
+from services.recovery.core.model.finding import BlockerKind, ConsensusLeader
 from services.recovery.core.model.plan import CandidateVerdict
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, NoLeader, NotLeader
@@ -29,7 +30,7 @@ from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
-from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, replica
+from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, record_of, replica
 
 REQUEST: Final = "0b8e4d3a-0000-4000-8000-0000000000aa"
 
@@ -41,9 +42,11 @@ async def test_leader_recovers_a_dead_primary_by_itself() -> None:
         assert closed.state is RecoveryState.SUCCEEDED
         assert (closed.started_by, closed.node, closed.orchestrator_code) == ("automatic", "node1", "DeadMaster")
         assert node.consensus.primaries[CLUSTER].endpoint == key("a")
+        node.echo()
+        node.probe()
         await quiet(node)
         assert len(node.consensus.records) == 1, "the same finding is not acted upon twice"
-        assert [each.blocker for each in node.app.blocked("")] == [BlockerKind.ANTI_FLAPPING]
+        assert "a:3306 is the primary" in node.app.blocked("")[0].reason
 
 
 NOBODY_ACTS: list[Any] = [
@@ -65,11 +68,8 @@ async def test_node_that_does_not_lead_does_nothing_and_says_why(facts: dict[str
 async def test_observing_node_changes_nothing_whoever_asks() -> None:
     fleet = FakeFleet(primary(reading=READ), replica("a", read_only=False, channels=()))
     async with running(Node(fleet, Mode.OBSERVE)) as node:
-        former = ReplacedPrimary(P, primary().server_uuid, 1)
         a = fleet.servers[key("a")]
-        node.node_state.change_primaries(
-            [PublishedPrimary(CLUSTER, "shop", key("a"), a.server_uuid, 2, (former,))], first=True
-        )
+        node.publish(record_of(a, deposed=primary()))
         node.find()
         await quiet(node)
         with pytest.raises(ObserveOnly):
@@ -111,7 +111,7 @@ async def test_error_in_a_plan_blocks_that_recovery_and_ends_nothing_else() -> N
 
 
 async def test_error_in_a_survey_ends_no_recovery() -> None:
-    with patch("services.recovery.controller.loop.found_primaries", side_effect=ValueError("nonsense")):
+    with patch("services.recovery.controller.loop.why_unpublished", side_effect=ValueError("nonsense")):
         async with running(Node(dead_primary())) as node:
             await quiet(node)
             node.find()
@@ -179,11 +179,7 @@ async def test_former_primary_is_fenced_once() -> None:
     fleet = FakeFleet(primary(reading=READ), replica("a", read_only=False, channels=()))
     a = fleet.servers[key("a")]
     async with running(Node(fleet)) as node:
-        entry = PublishedPrimary(
-            CLUSTER, "shop", key("a"), a.server_uuid, 2, (ReplacedPrimary(P, primary().server_uuid, 1),)
-        )
-        node.node_state.change_primaries([entry], first=True)
-        node.app.consider()
+        node.publish(record_of(a, deposed=primary()))
         closed = await node.closed()
         assert closed.kind is RecoveryKind.FORMER_PRIMARY
         assert fleet.writable() == ["a"]
@@ -195,13 +191,9 @@ async def test_second_former_primary_is_fenced_while_the_recovery_of_the_first_s
     follows_a = replica("q", source=key("a"), io_state=ThreadState.ON, read_only=False)
     fleet = FakeFleet(primary(reading=READ), follows_a, replica("a", read_only=False, channels=()))
     a, q = fleet.servers[key("a")], fleet.servers[key("q")]
-    former = (ReplacedPrimary(P, primary().server_uuid, 1), ReplacedPrimary(q.key, q.server_uuid, 2))
-    async with running(Node(fleet)) as node:
+    async with running(Node(fleet, planning=PlanningPolicy(rejoin_automatically=False))) as node:
         node.executor.hold_before = StepKind.VERIFY
-        node.node_state.change_primaries(
-            [PublishedPrimary(CLUSTER, "shop", key("a"), a.server_uuid, 3, former)], first=True
-        )
-        node.app.consider()
+        node.publish(record_of(a, deposed=(primary(), q)))
         await eventually(lambda: fleet.writable() == ["a"], within=5)
         assert len(node.consensus.records) == 1, "only one recovery of a cluster can be open"
         node.node_state.replace_topology(fleet.snapshot())
@@ -211,6 +203,7 @@ async def test_second_former_primary_is_fenced_while_the_recovery_of_the_first_s
 
         def recorded() -> set[InstanceKey]:
             node.echo()
+            node.probe()
             return {each.recovery.failed for each in node.consensus.records.values() if each.recovery.extra is not None}
 
         await eventually(lambda: recorded() == {P, q.key}, within=5)
@@ -306,11 +299,8 @@ async def test_lost_replica_of_a_former_primary_never_becomes_a_second_primary()
     a = replica("a", read_only=False, channels=())
     fleet = FakeFleet(primary(), a, replica("b"))
     fleet.dead.add(P)
-    async with running(Node(fleet)) as node:
-        former = ReplacedPrimary(P, primary().server_uuid, 1)
-        node.node_state.change_primaries(
-            [PublishedPrimary(CLUSTER, "shop", key("a"), a.server_uuid, 2, (former,))], first=True
-        )
+    async with running(Node(fleet, planning=PlanningPolicy(rejoin_automatically=False))) as node:
+        node.publish(record_of(a, deposed=primary()))
         node.find()
         await quiet(node)
         assert node.executor.commands == []

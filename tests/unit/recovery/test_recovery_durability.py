@@ -15,7 +15,6 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
 from services.recovery.core.durability import FOREVER, awaited_servers, state_to_remember
 from services.recovery.core.health.readiness import startup_problem
-from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.operations import SetSemiSync
@@ -32,7 +31,6 @@ from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running
 from tests.support.recovery.topologies import (
-    CLUSTER,
     NOW,
     READ,
     SEMI_SYNC,
@@ -43,9 +41,9 @@ from tests.support.recovery.topologies import (
     mariadb_replica,
     planned,
     primary,
+    record_of,
     replica,
     snapshot,
-    uuid,
 )
 from tests.support.registry_items import policy_item
 
@@ -263,7 +261,7 @@ async def keeping(*items: Message) -> AsyncIterator[Node]:
     """Run a node whose asynchronous cluster should be semi-synchronous; its changes wait for `executor.go_on`."""
     node = Node(FakeFleet(primary(reading=READ, semi_sync=OFF), live("a")))
     node.executor.hold_before = StepKind.CONFIGURE
-    node.node_state.change_primaries([PublishedPrimary(CLUSTER, "shop", P, uuid(1), 1)], first=False)
+    node.publish(record_of(*node.fleet.servers.values()))
     node.apply_registry(policy_item(FLEET, durability=Durability.SEMI_SYNC), *items)
 
     async def remember(state: DurabilityState) -> None:

@@ -11,7 +11,7 @@ import pytest
 from services.recovery.core.cluster.gates import GATES, first_blocker, gate_states, passed_gates
 from services.recovery.core.cluster.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
-from services.recovery.core.model.member import Pause
+from services.recovery.core.model.member import Member, Pause, Role
 from services.recovery.core.model.recovery import Acknowledgement, Record, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.registry.items import FLEET, Registry, Scope
@@ -89,6 +89,7 @@ EARLY: Final = Observation((SEES, QUIET, QUIET), waiting=True)
 TWO: Final = effective_policy(
     {FLEET: policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.WAIT)}, Policy(), CLUSTER
 )
+BACKED_OFF: Final = Member("u", P, Role.PRIMARY, 0, 1, NOW + timedelta(seconds=5), "", RecoveryKind.DEAD_PRIMARY)
 BLOCKED = [
     pytest.param({}, {"leadership": FOLLOWS}, BlockerKind.NOT_LEADER, id="follower"),
     pytest.param({}, {"lease_live": False}, BlockerKind.NOT_LEADER, id="leader without lease"),
@@ -108,7 +109,9 @@ BLOCKED = [
     pytest.param({"observation": EARLY}, {}, BlockerKind.OBSERVERS, id="the others had no time yet"),
     pytest.param({}, {"policy": TWO}, BlockerKind.OBSERVERS, id="nobody counts observers and two are asked for"),
     pytest.param({}, {"records": (PROMOTED,)}, BlockerKind.ANTI_FLAPPING, id="promoted a moment ago"),
-    pytest.param({}, {"records": (FAILED,)}, BlockerKind.LAST_ATTEMPT_FAILED, id="last attempt failed"),
+    pytest.param(
+        {}, {"records": (FAILED,), "member": BACKED_OFF}, BlockerKind.LAST_ATTEMPT_FAILED, id="last attempt failed"
+    ),
 ]
 
 
@@ -191,10 +194,9 @@ def noted(earlier: Record) -> Record:
     return replace(earlier, recovery=replace(earlier.recovery, acknowledgement=Acknowledgement("ada", "seen", NOW)))
 
 
-@pytest.mark.parametrize("earlier", [pytest.param(PROMOTED, id="promotion"), pytest.param(FAILED, id="failure")])
-def test_what_was_acknowledged_keeps_nothing_back(earlier: Record) -> None:
-    assert ask(records=(earlier,)) is not None
-    assert ask(records=(noted(earlier),)) is None
+def test_promotion_that_was_acknowledged_keeps_nothing_back() -> None:
+    assert ask(records=(PROMOTED,)) is not None
+    assert ask(records=(noted(PROMOTED),)) is None
 
 
 def test_promotion_of_another_cause_keeps_nothing_back() -> None:

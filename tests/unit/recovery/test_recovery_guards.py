@@ -16,7 +16,6 @@ from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.safety.no_avoidable_loss import (
     abandoned,
     donation,
-    is_outdated,
     why_abandons,
     why_not_reconnect,
     why_only_copy,
@@ -220,21 +219,7 @@ CHANNELS = mariadb_replica("x", 0, source=A, io_state=ThreadState.ON, received_g
 FOLLOWING = mariadb_primary(reading=READ, channels=CHANNELS)
 FOLLOWING = with_log(FOLLOWING, "0-7-120", "0-7-120", "0-1-100,0-7-120")
 DIVERGED = with_log(MARIADB_FORMER, "0-7-120", "", "0-1-90,0-7-120")
-RECEIVING: dict[str, Any] = {"source": A, "io_state": ThreadState.ON}
-NEWER = f"{gtids(100)},{FORMER.server_uuid}:1"
-READ_LATER = replace(RUNNING, executed_gtid_set=NEWER, channels=replica("x", **RECEIVING).channels)
 OUTDATED: dict[str, tuple[list[Instance], bool]] = {
-    "it lacks transactions": ([RUNNING, FORMER], True),
-    "it has everything": ([RUNNING, replica("a", channels=())], False),
-    "a silent primary may have more": ([primary(), replica("a", channels=())], True),
-    "it is a co-primary that is behind": ([RUNNING, replica("a", 90, read_only=False, co_primary=True)], True),
-    "its replica was read later": ([READ_LATER, replica("a", channels=())], False),
-    "it has lost its own transactions": ([replace(RUNNING, executed_gtid_set=NEWER), replica("a", channels=())], True),
-    "a replica has more of the primary": ([RUNNING, replica("b", 110, **RECEIVING), replica("a", channels=())], True),
-    "it is a replica": ([primary(), replica("a", 90)], False),
-    "its group decides": ([primary(), replace(FORMER, group=GroupState("group"))], False),
-    "it is the primary at another endpoint": ([primary(), replace(FORMER, server_uuid=uuid(1))], False),
-    "the primary was forgotten": ([FORMER], False),
     "both positions hide the difference": ([FOLLOWING, with_log(MARIADB_FORMER, "0-7-120", "", "0-7-120")], True),
     "MariaDB has everything": ([FOLLOWING, with_log(MARIADB_FORMER, "0-7-120", "", "0-1-100,0-7-120")], False),
     "the log of the primary is unknown": ([replace(FOLLOWING, mariadb_gtid_state=None), DIVERGED], False),
@@ -248,10 +233,8 @@ OUTDATED: dict[str, tuple[list[Instance], bool]] = {
 
 
 @pytest.mark.parametrize(("servers", "expected"), OUTDATED.values(), ids=OUTDATED)
-def test_outdated_former_primary(servers: list[Instance], expected: bool) -> None:
-    unpublished = Situation(snapshot(*servers), P, NOW)
-    assert is_outdated(replace(unpublished, former_primaries=frozenset({A})), servers[-1]) is expected
-    assert not is_outdated(unpublished, servers[-1])
+def test_former_mariadb_primary_is_compared_by_its_log(servers: list[Instance], expected: bool) -> None:
+    assert bool(why_abandons(Situation(snapshot(*servers), P, NOW), servers[-1])) is expected
 
 
 CONFIRMED = DurabilityState(primary=key_to_proto(P), strict=True)

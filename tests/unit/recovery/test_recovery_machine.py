@@ -370,7 +370,7 @@ def test_choice_whose_process_ended_in_its_promotion_is_replaced_where_availabil
     fleet, finished = ended_in_its_promotion(NO_WAIT)
     assert finished.state.promoted, finished.error
     assert fleet.writable() == [str(finished.successor).partition(":")[0]]
-    assert finished.passed_over == (key("a"),)
+    assert finished.maybe_promoted == {key("a")}
     assert finished.loss is not None
     assert finished.loss.state is LossState.UNKNOWN
     assert finished.waivers[0].startswith("a:3306 does not respond, and may have been promoted")

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
-from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
@@ -17,7 +16,6 @@ from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from tests.support.recovery.topologies import (
-    CLUSTER,
     NOW,
     READ,
     UNREADABLE,
@@ -68,13 +66,9 @@ def test_pair_heals_when_the_dead_one_comes_back() -> None:
     assert promote.source == P
 
 
-def test_other_primary_that_took_writes_already_is_not_made_writable_and_the_record_shows_that() -> None:
+def test_other_primary_that_took_writes_already_is_not_made_writable() -> None:
     promote = first(co(*pair()), StepKind.PROMOTE)
     assert promote.statements == ("START REPLICA IO_THREAD",)
-    recovery = Recovery("r", RecoveryKind.DEAD_CO_PRIMARY, CLUSTER, P)
-    assert replace(recovery, steps=(promote,)).successor_wrote_before
-    alone = first(co(*pair({"read_only": True})), StepKind.PROMOTE)
-    assert not replace(recovery, steps=(alone,)).successor_wrote_before
 
 
 def test_other_primary_that_cannot_be_promoted_leaves_nobody() -> None:

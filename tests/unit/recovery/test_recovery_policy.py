@@ -13,7 +13,7 @@ from primacy.recovery.v1 import policy_pb2
 
 from services.recovery.api.recovery_server import RecoveryServicer
 from services.recovery.core.model.errors import ObserveOnly
-from services.recovery.core.model.finding import BlockerKind, PublishedPrimary, ReplacedPrimary
+from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import Acknowledgement, Recovery, Terms
 from services.recovery.core.model.step import RecoveryState, StepKind
 from services.recovery.messages.convert import blocked_to_proto
@@ -25,7 +25,7 @@ from services.shared.topology.instance import PromotionRule
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, quiet, running
-from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, replica, uuid
+from tests.support.recovery.topologies import CLUSTER, READ, UNREADABLE, P, key, primary, record_of, replica, uuid
 from tests.support.registry_items import downtime_item, policy_item, rule_item, setting_item, written
 
 ADA: Final = written("ada", "careful")
@@ -78,11 +78,7 @@ async def test_former_primary_is_left_alone_where_policy_does_not_say_act() -> N
     fleet = FakeFleet(primary(reading=READ), replica("a", read_only=False, channels=()))
     async with running(Node(fleet)) as node:
         node.apply_registry(policy(Mode.ADVISE))
-        former = ReplacedPrimary(P, primary().server_uuid, 1)
-        a = fleet.servers[key("a")]
-        node.node_state.change_primaries(
-            [PublishedPrimary(CLUSTER, "shop", key("a"), a.server_uuid, 2, (former,))], first=True
-        )
+        node.publish(record_of(fleet.servers[key("a")], deposed=primary()))
         await quiet(node)
         assert node.executor.commands == []
         node.apply_registry(policy(Mode.ACT))

@@ -48,7 +48,8 @@ async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
     fleet.dead = {each.key for each in servers if not each.reading.last_check_valid}
     node, findings, actions = Node(fleet), lost.findings(), LongestTurn()
     node.node_state.replace_topology(lost.snapshot)
-    node.node_state.change_primaries(healthy.published(), first=True)
+    for record in healthy.published():
+        node.publish(record)
 
     def put_dead_in_downtime(record: Record) -> None:
         members = node.node_state.snapshot.members(record.recovery.cluster_id)

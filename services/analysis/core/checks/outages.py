@@ -58,6 +58,10 @@ _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 """Probe failures of a server that does respond, such as one in offline mode."""
 
 
+_SEE_BLOCKERS: Final = "`primacy blockers` compares the servers, and shows what can be done"
+"""Which server has the role of the primary is in the record of the cluster, which only recovery has."""
+
+
 def _answer(instance: Instance, name: str = "it") -> str:
     error, useless = instance.reading.error, instance.reading.failure_kind in _USELESS
     description = f"{name} responds, but cannot be read" if useless else f"{name} does not respond"
@@ -110,6 +114,8 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
         )
     if first.rewind is not None:  # Recovery refuses to enable writes while another server has what it lost.
         return f"{first.key} is read-only, and its position went backwards", "see the finding primary-rewound first"
+    if any(server.errant_gtid_set for server in view.in_order()) and view.cluster.epoch:
+        return f"{first.key} is read-only, and may lack transactions of other servers", _SEE_BLOCKERS
     return f"{first.key} is read-only", f"`primacy read-only {first.key} off`"
 
 
@@ -136,7 +142,8 @@ def several_primaries(view: ClusterView) -> Iterator[Seen]:
     for primary in single:
         if primary.key != right:
             published = f"; the primary is {right}" if right is not None else ""
-            remedy = f"`primacy read-only {primary.key} on`; then `primacy rejoin {primary.key}`"
+            demote = f"`primacy read-only {primary.key} on`; then `primacy rejoin {primary.key}`"
+            remedy = _SEE_BLOCKERS if view.cluster.epoch else demote
             yield Seen(primary.key, f"these servers accept writes at the same time: {names}{published}", remedy)
 
 
@@ -157,8 +164,7 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
             if server.errant_gtid_set and not server.leads:  # Two primaries have their own notice.
                 yield Seen(server.key, f"it is writable and has transactions of its own; {published}", demote)
         elif server.leads or not any(channel.io_state is ThreadState.ON for channel in server.channels):
-            remedy = f"to make it the primary: `primacy failover {primary.key} --to {server.key}`; otherwise {demote}"
-            yield Seen(server.key, f"it is writable and does not replicate, but {published}", remedy)
+            yield Seen(server.key, f"it is writable and does not replicate, but {published}", _SEE_BLOCKERS)
 
 
 def down(view: ClusterView) -> Iterator[Seen]:
@@ -381,7 +387,9 @@ def _why_stranded(replica: Instance, above: Upstream, primary: Instance, view: C
 
 def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -> str:
     """Return how a server gets below the primary; a former primary may have sent it transactions that were lost."""
-    if upstream is not None and _was_replaced(upstream, view) and view.primary and extra_of(replica, view.primary):
+    extra = extra_of(replica, view.primary) if view.primary else None
+    is_incomparable = view.primary is not None and extra is None and replica.mariadb_gtid_state is not None
+    if is_incomparable or (extra and (upstream is None or not upstream.sources)):
         return f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
     if view.primary and (reason := why_cannot_catch_up(replica, view.primary)):
         return f"`primacy rebuild {replica.key}` replaces its data; {reason}"

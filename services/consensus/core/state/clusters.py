@@ -91,6 +91,11 @@ class ClusterRecords:
             return ()
         return self._store(index, self._with_notes(self._records[cluster_id], notes))
 
+    def end_back_off(self, index: int, cluster_id: str, endpoint: str) -> tuple[Change, ...]:
+        """Let automatic procedures for the member at an endpoint start again at once."""
+        members = (member for member in self.get(cluster_id).members if member.endpoint == endpoint)
+        return self.note(index, cluster_id, [_without_back_off(member) for member in members if member.failures])
+
     def update(self, index: int, now_ms: int, command: UpdateCluster) -> tuple[Change, ...]:
         """Change an existing record, if it has the expected version."""
         record = self._records.get(command.cluster_id)
@@ -173,4 +178,8 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
 
 
 def _after_publication(member: ClusterMember) -> ClusterMember:
-    return replace(member, role=_AFTER_PUBLICATION.get(member.role, member.role), failures=0, next_try_ms=None)
+    return replace(_without_back_off(member), role=_AFTER_PUBLICATION.get(member.role, member.role))
+
+
+def _without_back_off(member: ClusterMember) -> ClusterMember:
+    return replace(member, failed_kind="", failures=0, next_try_ms=None)

@@ -199,6 +199,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     failures: int = 0
     next_try_ms: int | None = None
     position: str = ""
+    failed_kind: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

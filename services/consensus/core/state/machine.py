@@ -232,11 +232,21 @@ class Machine:
             case NoteStop():
                 return self.journal.note_stop(index, command)
             case AcknowledgeRecoveries():
-                return self.journal.acknowledge(index, now_ms, command)
+                return self._acknowledge(index, now_ms, command)
             case RaiseGroupVersion():
                 return self.group.raise_version(index, command.group_version)
             case _:
                 return self._requests.execute(index, now_ms, command, lambda: self._effect(index, now_ms, command))
+
+    def _acknowledge(
+        self, index: int, now_ms: int, command: AcknowledgeRecoveries
+    ) -> tuple[tuple[Change, ...], Result]:
+        """Acknowledge recoveries, which also ends the back-off of their servers."""
+        changes, result = self.journal.acknowledge(index, now_ms, command)
+        for recovery in self.journal.all() if changes else ():
+            if recovery.acknowledgement is not None and recovery.acknowledgement.log_index == index:
+                changes += self.clusters.end_back_off(index, recovery.cluster_id, recovery.failed_instance)
+        return changes, result
 
     def _effect(self, index: int, now_ms: int, command: RegistryCommand) -> tuple[tuple[Change, ...], StoredAnswer]:
         changes, answer = self.registry.write(index, now_ms, command)

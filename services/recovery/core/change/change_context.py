@@ -64,6 +64,7 @@ class ChangeContext:
     Attributes:
         snapshot: The topology, with new readings of the relevant servers.
         primary: The primary of the cluster, from the directory; None = not known.
+        former_primaries, member_uuid: As `former_primaries` and `failed_uuid` of `Situation`.
     """
 
     snapshot: TopologySnapshot
@@ -72,6 +73,7 @@ class ChangeContext:
     details: ServerDetails = field(default_factory=ServerDetails)
     policy: PlanningPolicy = DEFAULT_POLICY
     former_primaries: frozenset[InstanceKey] | None = frozenset()
+    member_uuid: str = ""
 
     @property
     def instance(self) -> Instance:

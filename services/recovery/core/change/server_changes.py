@@ -194,7 +194,14 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
 
 def _situation(context: ChangeContext, instance: Instance) -> Situation:
     now = context.snapshot.snapshot_time or datetime.min.replace(tzinfo=UTC)
-    return Situation(context.snapshot, instance.key, now, context.policy, former_primaries=context.former_primaries)
+    return Situation(
+        context.snapshot,
+        instance.key,
+        now,
+        context.policy,
+        former_primaries=context.former_primaries,
+        failed_uuid=context.member_uuid,
+    )
 
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:

@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from services.recovery.core.cluster.earlier_recoveries import brake, flapping, last_attempt, repetition, throttle
+from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.earlier_recoveries import back_off, brake, flapping, repetition, throttle
 from services.recovery.core.cluster.registry_gates import (
     BY_HAND,
     Check,
@@ -37,13 +38,11 @@ class Gate:
 
     Attributes:
         passed: The text that an open gate adds to the recovery's record.
-        lasting: It can stay closed for long, so it is also reported for a cluster that has not failed.
     """
 
     name: str
     check: Check
     passed: str | Callable[[Finding, GateContext], str]
-    lasting: bool = False
 
 
 def _lease(_: Finding, context: GateContext) -> Closed | None:
@@ -108,34 +107,33 @@ def _forbidden(_: Finding, context: GateContext) -> Closed | None:
 
 GATES: Final = (  # The first closed gate is reported.
     Gate("lease", _lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
-    Gate("policy", policy, lambda _, context: f"act, by {context.policy.source_of('mode')}", lasting=True),
+    Gate("policy", policy, lambda _, context: f"act, by {context.policy.source_of('mode')}"),
     Gate("switch", switch, "automatic recoveries are enabled"),
-    Gate("pause", pause, "the cluster is not paused", lasting=True),
-    Gate("downtime", downtime, "it is not in downtime", lasting=True),
+    Gate("pause", pause, "the cluster is not paused"),
+    Gate("downtime", downtime, "it is not in downtime"),
     Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {code_for(finding.orchestrator_code)}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
     Gate("observers", observers, seen_by),
     Gate("throttle", throttle, "no IO thread was restarted there recently"),
-    Gate("flapping", flapping, "no promotion within the block period", lasting=True),
+    Gate("flapping", flapping, "no promotion within the block period"),
     Gate("repetition", repetition, "not repeated within the block period"),
-    Gate("brake", brake, lambda _, context: f"fewer than {context.brake}", lasting=True),
-    Gate("last_attempt", last_attempt, "no attempt had failed, or the next one was due"),
+    Gate("brake", brake, lambda _, context: f"fewer than {context.brake}"),
+    Gate("last_attempt", back_off, "no attempt had failed, or the next one was due"),
     Gate("hooks", _hooks, "no detection hook objected"),
     Gate("log", _forbidden, "no downtime, setting or policy forbade it"),
 )
 
 
+def gates_of(action: Action) -> list[Gate]:
+    """Return the gates of a call. Only a finding needs witnesses, and an adoption follows an operator's promotion."""
+    exempt: tuple[str, ...] = () if action.is_reported else ("observers", "repetition", "hooks")
+    exempt += ("flapping", "brake") if action.row is Row.ADOPT else ()
+    return [gate for gate in GATES if gate.name not in exempt]
+
+
 def first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> BlockedFinding | None:
     closed = next((result for result in (gate.check(finding, context) for gate in gates) if result is not None), None)
     return None if closed is None else blocked_by(finding, closed)
-
-
-def gate_ahead(finding: Finding, context: GateContext) -> str:
-    """Return the gate that would block a recovery for more than a moment if an instance failed now; empty = none.
-
-    The off switch is not one of them, since it is reported for all clusters together.
-    """
-    return next((gate.name for gate in GATES if gate.lasting and gate.check(finding, context) is not None), "")
 
 
 def closed_gates(finding: Finding, context: GateContext) -> list[Closed]:
@@ -157,17 +155,17 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
     )
 
 
-def passed_gates(finding: Finding, context: GateContext) -> tuple[GateState, ...]:
+def passed_gates(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
     """Return the state of each gate for a recovery that starts: closed ones are bypassed by request."""
-    states = gate_states(finding, context)
+    states = gate_states(finding, context, gates)
     return tuple(
         state if state.open else replace(state, description=f"bypassed by request: {state.description}")
         for state in states
     )
 
 
-def gate_states(finding: Finding, context: GateContext) -> tuple[GateState, ...]:
-    return tuple(_state(gate, finding, context) for gate in GATES)
+def gate_states(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
+    return tuple(_state(gate, finding, context) for gate in gates)
 
 
 def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:

@@ -21,7 +21,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
-from services.recovery.core.model.member import Pause
+from services.recovery.core.model.member import Member, Pause
 from services.recovery.core.model.recovery import AUTOMATIC, Record
 from services.recovery.core.model.step import RecoveryState
 from services.shared.registry.items import Registry, Scope, author, end_of
@@ -121,8 +121,7 @@ class GateContext:
         paused_until: When the pause by the brake ends; None = automatic recoveries are not paused.
         vetoed: Why detection hooks block the recovery; empty if they do not.
         keeps_primary: The cluster still has its primary, so no server is promoted.
-        conditions_changed: A replica, or the policy, has changed since the last attempt failed.
-        promotion_in_doubt: The server that the last attempt may have promoted, as text; empty = none.
+        member: The server in the record of its cluster, with its back-off; None = it has none.
         pause: The pause of the cluster; None = it has none, or it has expired.
     """
 
@@ -138,8 +137,7 @@ class GateContext:
     paused_until: datetime | None = None
     vetoed: str = ""
     keeps_primary: bool = False
-    conditions_changed: bool = False
-    promotion_in_doubt: str = ""
+    member: Member | None = None
     pause: Pause | None = None
 
     def open_record(self, cluster_id: str) -> Record | None:

@@ -102,6 +102,7 @@ def _recovery(situation: Situation) -> Recovery:
         situation.kind,
         situation.cluster_id,
         situation.failed,
+        failed_server_uuid=situation.failed_uuid,
         started_by=AUTOMATIC if situation.automatic else "dry run",
         start_time=situation.now,
         successor=situation.target if is_former else None,

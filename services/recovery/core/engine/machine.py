@@ -66,7 +66,7 @@ from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.situation import instance_of, is_current
+from services.recovery.core.situation import instance_of, is_absent, is_current
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -222,6 +222,9 @@ class RecoveryMachine:
     def start(self, snapshot: TopologySnapshot, now: datetime) -> Actions:
         """Start a new recovery: its first steps are written to the journal together with its registration."""
         self.run.snapshot, self.run.now, self.run.phase_time = snapshot, now, now
+        if self.run.is_stranger(self.run.old_primary):
+            self.run.observe(self.run.old_primary)
+        self.run.has_agent &= not is_absent(self.run.old_primary)  # Its files are not those of the primary.
         self._replicas = tuple(replica.key for replica in snapshot.direct_replicas(self.recovery.failed))
         return self._advance()
 

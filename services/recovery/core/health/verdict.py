@@ -5,7 +5,7 @@ A problem is a `Condition` that is not true. Messages are shared, so no function
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -139,6 +139,15 @@ def analysed_conditions(
         else (blindness.reason, blindness.evidence, blindness.remedy)
     )
     return [by_type.get(kind) or dated(problem(kind, *why, unknown=True), earlier, now) for kind in OF_ANALYSIS]
+
+
+def with_remedy(condition: Condition, remedies: Mapping[str, str]) -> Condition:
+    """Return a problem of analysis with the remedy of the decision, if that has one for its server (`host:port`)."""
+    if condition.type == Condition.TYPE_MONITORED or condition.instance not in remedies:
+        return condition
+    advised = deepcopy(condition)
+    advised.remedy = remedies[condition.instance]
+    return advised
 
 
 def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:

@@ -36,6 +36,7 @@ class Finding:
     Attributes:
         kind: Name of the kind without prefix (`DEAD_PRIMARY`).
         calls_for_recovery: It needs a recovery, now or soon; other findings do not.
+        procedure: What it calls for, if it follows from the record of its cluster, and not from analysis.
     """
 
     cluster_id: str
@@ -54,10 +55,13 @@ class Finding:
     way_out: str = ""
     co_primary: bool = False
     connection_test_time: datetime | None = None
+    procedure: RecoveryKind | None = None
 
     @property
     def recovery(self) -> RecoveryKind | None:
         """The kind of its recovery; None = there is none."""
+        if self.procedure is not None:
+            return self.procedure
         if self.kind == "STALLED_PRIMARY" and self.co_primary:
             return RecoveryKind.DEAD_CO_PRIMARY
         return RecoveryKind.RECONNECT if self.connection_test_time else RECOVERABLE.get(self.kind)

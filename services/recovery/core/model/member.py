@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import Final
 
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.key import InstanceKey
 
 
@@ -22,6 +24,10 @@ class Role(enum.Enum):
     LEFT = "left"
 
 
+REPLACED: Final = (Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING)
+"""Roles in which a server must not take writes, and must not be a source."""
+
+
 @dataclass(frozen=True, slots=True)
 class Member:
     """A server in the record of a cluster, identified by its UUID.
@@ -29,8 +35,8 @@ class Member:
     Attributes:
         process: Start, in Unix seconds, of the mysqld process in which it was last confirmed read-only (the primary:
             writable); 0 = not confirmed.
-        failures: Number of automatic procedures for it that have failed in a row.
-        next_try_time: No automatic procedure for it starts earlier; stored in whole milliseconds.
+        failures: Number of procedures of `failed_kind` for it that have failed in a row.
+        next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
         position: A GTID set or position that it is known to have had; empty = not known.
     """
 
@@ -41,6 +47,10 @@ class Member:
     failures: int = 0
     next_try_time: datetime | None = None
     position: str = ""
+    failed_kind: RecoveryKind | None = None
+
+    def without_back_off(self) -> Member:
+        return replace(self, failed_kind=None, failures=0, next_try_time=None)
 
 
 @dataclass(frozen=True, slots=True)

@@ -186,19 +186,6 @@ class Recovery:
         unanswered = (step for step in self.steps if step.kind is StepKind.PROMOTE and step.state is StepState.UNKNOWN)
         return frozenset(step.instance for step in unanswered if step.instance is not None)
 
-    @property
-    def passed_over(self) -> tuple[InstanceKey, ...]:
-        """Servers that may have been promoted, and were not published; they are fenced if they return writable."""
-        return tuple(sorted(self.maybe_promoted - {self.successor if self.epoch else None}))
-
-    @property
-    def successor_wrote_before(self) -> bool:
-        """Whether a co-primary was promoted that was already writable."""
-        promote = self.last_step(StepKind.PROMOTE)
-        if promote is None or promote.source != self.failed:
-            return False
-        return not promote.enables_writes
-
     def last_step(self, kind: StepKind, instance: InstanceKey | None = None) -> Step | None:
         """Return the newest step of a kind (on an instance, if given), or None."""
         for step in reversed(self.steps):

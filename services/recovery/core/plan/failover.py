@@ -75,6 +75,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
         server
         for server in situation.cluster
         if server.writable and server.key not in (primary.key, *primary.sources, *situation.excluded)
+        if server.key not in (situation.former_primaries or ()) or server.key == situation.target
         if server.sources in ((), (primary.key,))
         and (situation.acts_as_primary(server) or has_own_transactions(server, primary))
     ]
@@ -107,10 +108,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
             "was promoted by an operator, and lacks no transaction of a reachable server",
         ),
     )
-    # A former primary may just have started writable, without the transactions of its successor.
-    is_former = writer.key in (situation.former_primaries or ())
-    is_stale = is_former and situation.target is None and bool(plan.loss.gtid_set)
-    return None if plan.chosen is None or is_stale else plan
+    return None if plan.chosen is None else plan
 
 
 def _best(situation: Situation, search: Search) -> Plan:

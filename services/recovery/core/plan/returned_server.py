@@ -4,17 +4,17 @@ A former primary or a lost replica becomes a replica of the current primary only
 Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`.
 
 Servers should start read-only, because a server that was down cannot know whether it was replaced. So primacy must make
-a restarted primary writable if it was not. This is done only if the directory names this server, and the state of the
-other servers of the cluster is consistent with that.
+a restarted primary writable if the record of its cluster still names it.
 """
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 from services.recovery.core import sequences
 from services.recovery.core.durability import before_writes
 from services.recovery.core.model.plan import (
     NO_PROMOTION,
-    ExtraTransactions,
     Loss,
     LossState,
     Plan,
@@ -25,12 +25,11 @@ from services.recovery.core.operations import SetReadOnly
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.loss import flushes_each_commit, is_same_classification
-from services.recovery.core.safety.no_avoidable_loss import is_outdated, why_only_copy
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.snapshot import TopologySnapshot
 
 Obstacle = tuple[PlanRefusal, str]
 
@@ -44,7 +43,7 @@ def plan_rejoin(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} is the current primary")
     if primary.key in server.sources and server.replicating and server.read_only and not silence(server):
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} already replicates from {primary.key}")
-    if obstacle := why_not_attach(server, primary, situation) or _why_data_differs(server, primary, situation.extra):
+    if obstacle := why_not_attach(server, primary, situation) or _why_data_differs(server, primary, situation):
         return refused(situation, (), *obstacle)
     loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
     return situation.plan(primary.key, [attach_step(server, primary.key)], loss, followers=(server.key,))
@@ -79,8 +78,8 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
     return None
 
 
-def _why_data_differs(server: Instance, primary: Instance, known: ExtraTransactions | None) -> Obstacle | None:
-    extra, rebuild = extra_of(server, primary), f"`primacy rebuild {server.key}`"
+def _why_data_differs(server: Instance, primary: Instance, situation: Situation) -> Obstacle | None:
+    extra, known, rebuild = extra_of(server, primary), situation.extra, f"`primacy rebuild {server.key}`"
     if extra is None:
         reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
         return PlanRefusal.QUARANTINED, f"{reason}: {rebuild}"
@@ -91,7 +90,8 @@ def _why_data_differs(server: Instance, primary: Instance, known: ExtraTransacti
             f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
             f" {rebuild} exports them and replaces its data"
         )
-    if reason := why_cannot_catch_up(server, primary):
+    # A new installation has the server ID of the member that it replaces, so it would skip its transactions, too.
+    if reason := why_cannot_catch_up(replace(server, server_uuid=situation.failed_uuid or server.server_uuid), primary):
         return PlanRefusal.NOWHERE_TO_RELOCATE, f"{reason}: {rebuild}"
     return None
 
@@ -110,40 +110,22 @@ def plan_writable(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
     if primary.read_only is not True:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
-    doubt = why_role_moved(situation)
-    if doubt:
-        return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, doubt)
-    writable = step_on(primary, StepKind.MAKE_WRITABLE, (*before_writes(situation, primary), SetReadOnly(False)))
-    detach = [step_on(primary, StepKind.DETACH, sequences.remove_channels(primary))] if primary.sources else []
-    loss = _loss(primary) if restarted else NO_PROMOTION
-    return situation.plan(primary.key, [*detach, writable], loss)
-
-
-def why_role_moved(situation: Situation) -> str:
-    """Return why a read-only server no longer has the role of the primary; empty if it has.
-
-    A channel from an outdated former primary is no evidence that the role has moved.
-    """
-    primary, responding = situation.primary, [member for member in situation.cluster if not silence(member)]
     if primary.group is not None:
-        return f"{primary.key} is a member of a group, which decides where writes are accepted"
-    outdated = {member.key for member in responding if not member.sources and is_outdated(situation, member)}
-    if sources := [source for source in primary.sources if source not in outdated]:
-        return f"{primary.key} replicates from {sources[0]}"
-    tops = {_top_of(member.key, situation.snapshot) for member in responding if member.sources} - outdated
-    if tops and primary.key not in tops:
-        return f"the replicas of its cluster replicate from {', '.join(map(str, sorted(tops)))}"
-    return ""
-
-
-def _top_of(key: InstanceKey, snapshot: TopologySnapshot) -> InstanceKey:
-    seen = {key}
-    while (instance := snapshot.instances.get(key)) is not None and instance.sources:
-        key = instance.sources[0]
-        if key in seen:
-            break
-        seen.add(key)
-    return key
+        reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
+        return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
+    # A power cut can restore the channel that a promotion has removed. That of a co-primary stays.
+    sources = [instance_of(situation.snapshot, source) for source in primary.sources]
+    partner = next((source.key for source in sources if restarted and primary.key in source.sources), None)
+    for source in sources:
+        is_member = source.key in (situation.former_primaries or ()) or not silence(source)
+        is_restored = restarted and is_member and source.cluster_id == primary.cluster_id and partner is None
+        if not is_restored and source.key != partner:
+            return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
+    operations = (*before_writes(situation, primary), SetReadOnly(False))
+    steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
+    if sources and partner is None:
+        steps.insert(0, step_on(primary, StepKind.DETACH, sequences.remove_channels(primary)))
+    return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
 
 
 def _loss(primary: Instance) -> Loss:

@@ -19,8 +19,8 @@ from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 
 
 def fence_former_primary(run: Run) -> Procedure[None]:
-    """Make a former primary read-only, and record the transactions that only it has."""
-    yield from _fence_and_compare(run)
+    """Make a server read-only, and record the transactions that only it has if a primary can be compared with it."""
+    yield from _fence(run) if run.recovery.successor is None else _fence_and_compare(run)
     run.end(RecoveryState.SUCCEEDED)
 
 

@@ -17,7 +17,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recove
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import drained
-from services.recovery.core.situation import Situation, instance_of, unreadable
+from services.recovery.core.situation import Situation, absent, instance_of, unreadable
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -128,6 +128,18 @@ class Run:
         assert self.recovery.successor is not None
         return self.server(self.recovery.successor)
 
+    def is_stranger(self, server: Instance) -> bool:
+        """Return whether a server has the address of the primary that a failover replaces, but not its data.
+
+        Its position proves nothing about the loss, and its transactions must not be fetched.
+        """
+        recovery = self.recovery
+        if server.key != recovery.failed or not recovery.kind.begins_with_freeze:
+            return False
+        has_reused_gtids = server.rewind is not None and server.rewind.reused and server.reading.last_check_valid
+        is_another = "" != server.server_uuid != recovery.failed_server_uuid != ""
+        return is_another or (has_reused_gtids and recovery.kind.counts_as_promotion)
+
     def was_promoted(self, server: Instance) -> bool:
         """Return whether a promotion without an answer has taken effect; a restart can make a server writable, too."""
         has_restarted = server.uptime is None or server.uptime < self.now - (self.recovery.start_time or self.now)
@@ -149,6 +161,7 @@ class Run:
             "steps": recovery.steps,
             "made_writable": frozenset(self._made_writable),
             "former_primaries": self._former_primaries,
+            "failed_uuid": recovery.failed_server_uuid,
         }
         if self._merged is None or self._merged[0] is not self.snapshot:  # A merge copies the index of the fleet.
             self._merged = (
@@ -159,6 +172,8 @@ class Run:
 
     def observe(self, server: Instance) -> None:
         """Keep a new reading of a server."""
+        if self.is_stranger(server):
+            server = absent(server, self.recovery.failed_server_uuid)
         before, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
         has_restarted = (server.uptime or timedelta()) < (before.uptime or timedelta())
         if before.read_only and server.read_only is False and promote is None and not has_restarted:
@@ -177,6 +192,8 @@ class Run:
             self._ended.add(server.key)
         if step.kind in (StepKind.FENCE, StepKind.BLOCK) and server.key == self.recovery.failed:
             self.fence, self.rescue = result, None  # It may have run again since its log was read.
+            if result.done and result.reading is not None and self.is_stranger(result.reading):
+                self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
         if isinstance(result, RescueResult):
             self.rescue = result
         reads = step.kind in (StepKind.FENCE, StepKind.FREEZE, StepKind.PREFLIGHT)

@@ -29,7 +29,7 @@ from services.recovery.core.operations import RefuseWriteTransactions, SetSemiSy
 from services.recovery.core.positions import Held, common, executed, missing, union, union_all
 from services.recovery.core.replicate_from import has_filters
 from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
-from services.recovery.core.situation import Situation, instance_of
+from services.recovery.core.situation import Situation, instance_of, is_absent
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
@@ -199,8 +199,8 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders = {*situation.policy.acknowledgers, *situation.maybe_promoted}
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
-    is_compared = loss.acknowledged.state is AcknowledgedState.BOUNDED and not has_filters(successor)
-    return situation.fenced is not None and all_read and is_compared and not loss.gtid_set
+    is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
+    return all_read and (is_compared or is_absent(situation.primary)) and not (has_filters(successor) or loss.gtid_set)
 
 
 def _why_unproven(situation: Situation, successor: Instance) -> str:
@@ -251,7 +251,7 @@ def _wait_count(failed: Instance) -> int:
 def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
     semi_sync, seen = failed.semi_sync, failed.reading.last_seen_time
     if seen is None:
-        return "the failed primary was never read"
+        return failed.reading.error if is_absent(failed) else "the failed primary was never read"
     if not semi_sync.source_enabled:
         return f"replication is asynchronous: commits after {seen:%H:%M:%S.%f} UTC may be lost"
     if semi_sync.source_status is None:

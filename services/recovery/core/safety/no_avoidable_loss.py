@@ -98,28 +98,6 @@ def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
     )
 
 
-def is_outdated(situation: Situation, server: Instance) -> bool:
-    """Return whether a former primary may lack transactions of the published one, so that its return would lose them.
-
-    Replicas can follow it without any decision: one was down during the failover, or a power cut has restored their
-    channels, which MariaDB does not sync. No record would state that loss, so a silent primary counts as having more.
-    """
-    primary = situation.snapshot.instances.get(situation.failed)
-    if primary is None or server.key not in (situation.former_primaries or ()):
-        return False
-    if server.server_uuid == primary.server_uuid or server.group is not None:
-        return False
-    if not primary.reading.last_check_valid:
-        return not server.sources
-    # A replica that was read later than the server has transactions of it that its own reading lacks.
-    return any(
-        lacking.without_uuids([server.server_uuid])
-        if isinstance(lacking, MysqlGtidSet) and instance_of(situation.snapshot, holder).replicating
-        else lacking
-        for holder, lacking in abandoned(situation, server).items()
-    )
-
-
 def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidSet]:
     """Return the primary's transactions that a server has not executed, by the reachable member that has them.
 
@@ -127,6 +105,8 @@ def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidS
     commits of a stalled primary: it cannot send what it has not synced, and has acknowledged none of them.
     """
     cluster, primary = situation.cluster, situation.primary
+    if situation.failed_uuid not in ("", primary.server_uuid):  # It has returned without its data.
+        primary = replace(primary, server_uuid=situation.failed_uuid)
     lacking = {
         member.key: _lacking(target, member, primary, cluster)
         for member in cluster

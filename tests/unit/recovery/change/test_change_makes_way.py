@@ -7,14 +7,14 @@ import pytest
 from primacy.recovery.v1.recovery_pb2 import TopologyChange
 
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
-from services.recovery.core.model.finding import Finding, PublishedPrimary, ReplacedPrimary
+from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.recovery.messages.convert import change_to_proto
 from services.shared.topology.channel import ThreadState
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
-from tests.support.recovery.node import Node, past_failover, quiet, running
-from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, replica
+from tests.support.recovery.node import Node, quiet, running
+from tests.support.recovery.topologies import CLUSTER, READ, P, key, primary, record_of, replica
 
 
 async def test_change_by_hand_turns_back_when_the_primary_dies() -> None:
@@ -55,12 +55,9 @@ async def test_rejoin_turns_back_when_the_primary_dies_and_would_be_replaced(dow
     former = primary(reading=READ, read_only=True, super_read_only=True)
     fleet = FakeFleet(former, a, *followers)
     node = Node(fleet)
-    node.node_state.change_records([past_failover()], first=True)
     node.executor.hold_before = StepKind.FENCE
     async with running(node):
-        entry = PublishedPrimary(CLUSTER, "shop", a.key, a.server_uuid, 9, (ReplacedPrimary(P, former.server_uuid, 1),))
-        node.node_state.change_primaries([entry], first=True)
-        node.app.consider()
+        node.publish(record_of(a, *followers, deposed=former))
         await eventually(lambda: node.executor.holding, within=5)
         node.echo()
         fleet.dead.add(a.key)

@@ -12,11 +12,10 @@ from unittest.mock import patch
 
 import pytest
 
-from services.recovery.core.cluster.directory import absent_formers
-from services.recovery.core.model.finding import PublishedPrimary, ReplacedPrimary
+from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import Record
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import PlanningPolicy
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode
@@ -28,15 +27,14 @@ from tests.support.recovery.lab_world import new_recovery
 from tests.support.recovery.node import Node, dead_primary, past_failover, quiet, running
 from tests.support.recovery.topologies import (
     CLUSTER,
-    NOW,
     READ,
     UNREADABLE,
     P,
     gtids,
     key,
     primary,
+    record_of,
     replica,
-    snapshot,
     uuid,
 )
 from tests.support.registry_items import downtime_item
@@ -49,30 +47,19 @@ def hung() -> FakeFleet:
 
 
 def entry(present: Instance, *former: Instance) -> PublishedPrimary:
-    formers = tuple(ReplacedPrimary(each.key, each.server_uuid, number) for number, each in enumerate(former, start=1))
-    return PublishedPrimary(CLUSTER, "shop", present.key, present.server_uuid, 9, formers)
-
-
-def test_former_primaries_that_do_not_answer_are_absent_the_last_one_first() -> None:
-    p, a = primary(), replica("a", read_only=False, channels=())
-    b, c = replica("b", reading=UNREADABLE), replica("c")
-    found = absent_formers(snapshot(p, a, b, c), {CLUSTER: entry(a, p, c, b)})
-    assert [instance.key for _, instance in found] == [b.key, P]
-    assert absent_formers(snapshot(a, c), {CLUSTER: entry(a, p)}) == [], "forgotten"
-    assert absent_formers(snapshot(replace(a, reading=UNREADABLE)), {CLUSTER: entry(a, a)}) == [], "it is the primary"
+    return record_of(present, deposed=former)
 
 
 async def test_hung_former_primary_is_fenced_as_soon_as_it_answers() -> None:
     fleet = hung()
     async with running(Node(fleet)) as node:
-        node.node_state.change_primaries([entry(fleet.servers[key("a")], primary())], first=True)
-        node.app.consider()
+        node.publish(entry(fleet.servers[key("a")], primary()))
         await eventually(lambda: ("p", 7) in node.executor.awaited, within=5)
         assert node.executor.commands == []
         fleet.dead.discard(P)  # Discovery has not seen it yet.
         closed = await node.closed()
     assert closed.kind is RecoveryKind.FORMER_PRIMARY
-    assert node.executor.commands[0] is StepKind.FENCE
+    assert node.executor.commands[:2] == [StepKind.LOCK_OUT, StepKind.FENCE]
     assert fleet.writable() == ["a"]
 
 
@@ -89,8 +76,7 @@ async def test_former_primary_that_answers_nonsense_ends_no_recovery_and_is_fenc
 
     with patch.object(node.executor, "await_answer", nonsense):
         async with running(node):
-            node.node_state.change_primaries([entry(fleet.servers[key("a")], primary())], first=True)
-            node.app.consider()
+            node.publish(entry(fleet.servers[key("a")], primary()))
             await eventually(lambda: asked, within=5)
             fleet.dead.discard(P)
             assert (await node.closed()).kind is RecoveryKind.FORMER_PRIMARY
@@ -107,8 +93,7 @@ async def replaced(node: Node, token: int = 7) -> PublishedPrimary:
     node.node_state.findings.clear()
     node.node_state.replace_topology(fleet.snapshot())
     node.node_state.change_topology(2, [replace(fleet.servers[P], reading=UNREADABLE)], (), (), ())
-    present = replace(entry(fleet.servers[key("a")], primary()), epoch=record.recovery.epoch)
-    node.node_state.change_primaries([present], first=False)
+    present = node.consensus.primaries[CLUSTER]
     node.app.consider()
     await eventually(lambda: ("p", 7) in node.executor.awaited, within=5)
     return present
@@ -129,9 +114,9 @@ async def test_nobody_writes_at_a_hung_primary_before_its_fence_is_registered() 
         assert await woken(node) == [StepKind.LOCK_OUT, StepKind.FENCE]
 
 
-async def test_what_another_leader_planned_for_that_moment_is_no_intent_of_ours() -> None:
+async def test_the_role_is_the_intent_of_the_lock_out_for_every_leader() -> None:
     async with running(Node(dead_primary())) as node:
-        assert await woken(node, token=6) == [StepKind.FENCE]
+        assert await woken(node, token=6) == [StepKind.LOCK_OUT, StepKind.FENCE]
 
 
 async def test_lock_out_that_was_carried_out_after_its_timeout_is_followed_by_the_fence() -> None:
@@ -142,26 +127,10 @@ async def test_lock_out_that_was_carried_out_after_its_timeout_is_followed_by_th
         before, now = len(node.executor.commands), datetime.now(UTC)
         seen = Reading(last_checked_time=now, last_seen_time=now, last_check_valid=True)
         locked_out = replace(node.fleet.servers[P], read_only=True, reading=seen)
-        node.node_state.change_topology(3, [locked_out], (), (), ())
-        node.app.consider()
+        node.fleet.servers[P] = locked_out
+        node.fleet.dead.discard(P)
+        node.probe()
         await eventually(lambda: StepKind.FENCE in node.executor.commands[before:], within=5)
-
-
-async def test_running_failover_does_not_fence_a_former_primary_that_an_operator_has_promoted() -> None:
-    promoted = replica("a", read_only=False, channels=())
-    fleet = FakeFleet(primary(), promoted, replica("b"))
-    fleet.dead.add(P)
-    async with running(Node(fleet)) as node:
-        node.executor.set_by_hand, node.executor.hold_before = {promoted.key}, StepKind.FREEZE
-        node.node_state.change_primaries([entry(primary(), promoted)], first=True)
-        await quiet(node)
-        node.find()
-        await eventually(lambda: node.executor.holding, within=5)
-        await quiet(node)
-        node.executor.go_on.set()
-        failover = await node.closed()
-    assert failover.last_step(StepKind.FENCE, promoted.key) is None
-    assert failover.successor == promoted.key
 
 
 async def test_hung_primary_that_is_heard_late_is_left_alone_if_it_was_promoted_again() -> None:
@@ -169,9 +138,8 @@ async def test_hung_primary_that_is_heard_late_is_left_alone_if_it_was_promoted_
         node.executor.answers.clear()
         present = await replaced(node)
         before = len(node.executor.commands)
-        node.executor.set_by_hand.add(key("a"))  # By its promotion.
         again = replace(entry(primary(), node.fleet.servers[key("a")]), epoch=present.epoch + 1)
-        node.node_state.change_primaries([again], first=False)
+        node.publish(again)
         node.fleet.dead.discard(P)
         node.executor.answers.set()
         await quiet(node)
@@ -181,14 +149,13 @@ async def test_hung_primary_that_is_heard_late_is_left_alone_if_it_was_promoted_
 async def test_sessions_stand_open_at_primaries_that_may_be_changed_and_nowhere_without_the_lease() -> None:
     fleet = FakeFleet(primary(), replica("a"))
     async with running(Node(fleet)) as node:
-        node.node_state.change_primaries([entry(fleet.servers[P])], first=True)
-        node.app.consider()
+        node.publish(entry(fleet.servers[P]))
         await eventually(lambda: node.executor.standing_by == ["p"], within=5)
         node.lease.lose()
         node.app.consider()
         await eventually(lambda: node.executor.standing_by == [], within=5)
     async with running(Node(fleet, Mode.OBSERVE)) as node:
-        node.node_state.change_primaries([entry(fleet.servers[P])], first=True)
+        node.publish(entry(fleet.servers[P]))
         await quiet(node)
         assert node.executor.standing_by == []
 
@@ -199,8 +166,7 @@ async def test_former_primary_in_downtime_is_left_alone_when_it_wakes_up() -> No
     async with running(Node(fleet)) as node:
         now = datetime.now(UTC)
         node.apply_registry(downtime_item(Scope(instance=P), now - timedelta(hours=1), now + timedelta(hours=1)))
-        node.node_state.change_primaries([entry(fleet.servers[key("a")], primary())], first=True)
-        node.app.consider()
+        node.publish(entry(fleet.servers[key("a")], primary()))
         await eventually(lambda: ("p", 7) in node.executor.awaited, within=5)
         await quiet(node)
         assert node.executor.commands == []
@@ -211,8 +177,7 @@ async def test_former_primary_that_comes_back_read_only_is_left_alone() -> None:
     fleet.servers[P] = replace(fleet.servers[P], read_only=True)
     fleet.dead.discard(P)
     async with running(Node(fleet)) as node:
-        node.node_state.change_primaries([entry(fleet.servers[key("a")], primary())], first=True)
-        node.app.consider()
+        node.publish(entry(fleet.servers[key("a")], primary()))
         await eventually(lambda: ("p", 7) in node.executor.awaited, within=5)
         await quiet(node)
         assert node.executor.commands == []
@@ -223,8 +188,7 @@ async def test_nobody_is_waited_for_without_the_lease() -> None:
     node = Node(fleet)
     node.lease.lose()
     async with running(node):
-        node.node_state.change_primaries([entry(fleet.servers[key("a")], primary())], first=True)
-        node.app.consider()
+        node.publish(entry(fleet.servers[key("a")], primary()))
         await quiet(node)
         assert node.executor.awaited == []
 
@@ -243,8 +207,7 @@ async def beside_fenced_primary(policy: PlanningPolicy) -> AsyncIterator[Node]:
     record = Record(fenced, open=False, fencing_token=7, log_index=5, close_time=datetime.now(UTC))
     node.node_state.change_records([past_failover(), record], first=True)
     async with running(node):
-        node.node_state.change_primaries([entry(a, primary())], first=True)
-        node.app.consider()
+        node.publish(record_of(a, diverged=former))
         yield node
 
 
@@ -276,41 +239,13 @@ async def test_copy_that_goes_on_after_a_cancellation_is_ended_again() -> None:
         assert (await cancelled).cancelled_by == "ada"
 
 
-@pytest.mark.parametrize(("alone", "again"), [(f"{uuid(1)}:101", False), ("", True)], ids=["refused again", "passing"])
-async def test_rejoin_that_failed_is_repeated_only_where_it_may_succeed(alone: str, again: bool) -> None:
-    """Each attempt fences the server, which ends the sessions of applications that read there."""
-    a = replica("a", read_only=False, channels=())
-    former = primary(reading=READ, read_only=True, executed_gtid_set=gtids(101 if alone else 100))
-    node = Node(FakeFleet(former, a), planning=PlanningPolicy(rejoin_automatically=True))
-    tried = replace(
-        new_recovery(P, 7, RecoveryKind.REJOIN),
-        state=RecoveryState.FAILED,
-        failed_server_uuid=former.server_uuid,
-        extra=ExtraTransactions(possibly_acknowledged=alone) if alone else None,
-    )
-    yesterday = NOW - timedelta(days=1)
-    node.node_state.change_records(
-        [past_failover(), Record(tried, False, fencing_token=7, log_index=5, close_time=yesterday)], first=True
-    )
-    async with running(node):
-        node.node_state.change_primaries([entry(a, primary())], first=True)
-        node.app.consider()
-        if again:
-            await eventually(lambda: StepKind.FENCE in node.executor.commands, within=5)
-        else:
-            await quiet(node)
-            assert node.executor.commands == []
-
-
 @pytest.mark.parametrize("allowed", [True, False])
 async def test_former_primary_rejoins_by_itself_only_where_policy_says_so(allowed: bool) -> None:
     a = replica("a", read_only=False, channels=())
     fleet = FakeFleet(primary(reading=READ, read_only=True, super_read_only=True), a)
     node = Node(fleet, planning=PlanningPolicy(rejoin_automatically=allowed))
-    node.node_state.change_records([past_failover()], first=True)
     async with running(node):
-        node.node_state.change_primaries([entry(a, primary())], first=True)
-        node.app.consider()
+        node.publish(record_of(a, fenced=primary()))
         if allowed:
             await eventually(lambda: StepKind.FENCE in node.executor.commands, within=5)
         else:

@@ -1,0 +1,178 @@
+"""Makes the decision about a cluster from what this node knows, and keeps what the decisions wait for."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Final
+
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.state import ClusterCache
+from services.recovery.core.cluster.decide import decide
+from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
+from services.recovery.core.cluster.gates import gate_states, gates_of
+from services.recovery.core.cluster.members import ClusterState
+from services.recovery.core.cluster.registry_gates import GateContext
+from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.engine.machine import SideEffects
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
+from services.recovery.core.model.plan import Plan, PlanRefusal
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.plan.failover import refused
+from services.recovery.core.situation import instance_of
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+log = logging.getLogger(__name__)
+
+_PLAN_LIFETIME: Final = timedelta(seconds=5)
+"""Longest time that the dry run for a finding is cached: positions and ages change without an event."""
+_REPAIR_PLAN_LIFETIME: Final = timedelta(seconds=1)
+"""The same for a server that has returned: it is read while it still catches up."""
+
+
+def urgency(finding: Finding) -> tuple[bool, bool]:
+    """Return the sort key of findings: a dead primary first, because its cluster has no writable server."""
+    kind = finding.recovery
+    return kind is None or not kind.counts_as_promotion, kind is None or kind.about_replica
+
+
+class Decisions:
+    """Calls `decide` for the clusters that this node knows.
+
+    Attributes:
+        row_counts: How often each row has applied.
+    """
+
+    def __init__(
+        self,
+        node: RecoveryNode,
+        gate_context: Callable[[Finding], GateContext],
+        side_effects: Callable[[str, InstanceKey], SideEffects],
+    ) -> None:
+        self._node = node
+        self._state = node.state
+        self._gate_context = gate_context
+        self._side_effects = side_effects
+        self._plans = ClusterCache[Plan](node.state, _PLAN_LIFETIME)
+        self._repair_plans = ClusterCache[Plan](node.state, _REPAIR_PLAN_LIFETIME)
+        self._findings: tuple[int, dict[str, list[Finding]]] = (-1, {})
+        self._answers: dict[InstanceKey, Instance] = {}
+        self._settled: dict[str, tuple[int, int]] = {}
+        self._since: dict[tuple[InstanceKey, BlockerKind], datetime] = {}
+        self.row_counts = Counter[Row]()
+
+    def note_answer(self, server: Instance) -> None:
+        """Use a reading of a deposed server until discovery has a newer one."""
+        self._answers[server.key] = server
+
+    def reading_of(self, server: InstanceKey) -> Instance:
+        return self._answers.get(server) or instance_of(self._state.snapshot, server)
+
+    def has_findings(self, cluster_id: str) -> bool:
+        """Return whether analysis calls for a recovery in a cluster."""
+        return any(finding.recovery is not None for finding in self._findings_by_cluster().get(cluster_id, ()))
+
+    def unsettled(self) -> list[str]:
+        """Return the clusters whose decision may not be empty, those with the most urgent findings first."""
+        state, findings = self._state, self._findings_by_cluster()
+        self._plans.drop_expired(utc_now())
+        self._repair_plans.drop_expired(utc_now())
+        changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
+        return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed)))
+
+    def decide(self, cluster_id: str, *, is_drifting: bool = False) -> Decision:
+        state, policies = self._state, self._node.policies
+        running, record = state.open_record(cluster_id), state.primaries.get(cluster_id)
+        cluster = ClusterState(
+            cluster_id,
+            record if record is not None and record.members else None,
+            self._topology(cluster_id),
+            self._findings_by_cluster().get(cluster_id, ()),
+            policies.policy(cluster_id),
+            running.recovery if running is not None else None,
+            utc_now(),
+            state.changed_times,
+            state.gate_time(cluster_id),
+            is_drifting,
+            other_record=partial(state.member_of_other, cluster_id),
+            policy_of=partial(policies.policy, cluster_id),
+            gate_context=self._gate_context,
+            situation=partial(self._node.situation, automatic=True),
+            plan=self._plan,
+        )
+        try:
+            decision = decide(cluster)
+        except Exception:  # What one server reports must not end the recoveries of other clusters.
+            log.exception("recovery.not_decided", extra={"cluster": cluster_id})
+            return Decision()
+        self.row_counts.update(decision.rows)
+        if decision.is_settled:
+            self._settled[cluster_id] = state.version_of(cluster_id)
+        else:
+            self._settled.pop(cluster_id, None)
+        return decision
+
+    def _findings_by_cluster(self) -> dict[str, list[Finding]]:
+        if self._findings[0] != self._state.judgements:
+            by_cluster = defaultdict[str, list[Finding]](list)
+            for finding in sorted(self._state.findings.values(), key=urgency):
+                if finding.recovery is not None or finding.calls_for_recovery:
+                    by_cluster[finding.cluster_id].append(finding)
+            self._findings = self._state.judgements, by_cluster
+        return self._findings[1]
+
+    def _topology(self, cluster_id: str) -> TopologySnapshot:
+        topology = self._node.policies.topology()
+        for key, answer in list(self._answers.items()):
+            known, read_time = topology.instances.get(key), answer.reading.last_seen_time
+            newer = (known and known.reading.last_checked_time, self._state.changed_times.get(key))
+            if known is None or read_time is None or any(time and time > read_time for time in newer):
+                del self._answers[key]
+        answers = [answer for answer in self._answers.values() if answer.cluster_id == cluster_id]
+        return topology.with_instances(answers) if answers else topology
+
+    def _plan(self, action: Action) -> Plan:
+        cache = self._plans if action.is_reported else self._repair_plans
+        key = action.server, action.kind, action.target
+        return cache.get(key, action.finding.cluster_id, utc_now(), partial(self._dry_run, action))
+
+    def _dry_run(self, action: Action) -> Plan:
+        """Return the plan of a call, or a refusal after an error."""
+        assert action.kind is not None
+        situation = replace(self._node.situation(action.server, automatic=True), kind=action.kind, target=action.target)
+        try:
+            if action.kind is RecoveryKind.REBUILD:  # It may need its hook.
+                return plan(situation, self._side_effects(action.finding.cluster_id, action.server))
+            return plan(situation, until_writable=True)
+        except Exception as error:
+            log.exception("recovery.not_planned", extra={"cluster": situation.cluster_id, "failed": str(action.server)})
+            reason = f"an internal error prevents a plan: {type(error).__name__}, see the log of recovery"
+            return refused(situation, (), PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
+
+    def dated(self, waits: Iterable[Wait], now: datetime) -> list[Wait]:
+        """Return all waits of this node with the start of each, sorted by cluster and endpoint."""
+        ordered = sorted(waits, key=lambda wait: (wait.blocked.cluster_id, wait.blocked.instance))
+        keys = [(wait.blocked.instance, wait.blocked.blocker) for wait in ordered]
+        self._since = {key: self._since.get(key, now) for key in keys}
+        return [
+            replace(wait, blocked=replace(wait.blocked, since_time=self._since[key]))
+            for wait, key in zip(ordered, keys, strict=True)
+        ]
+
+    def with_gates(self, waits: Sequence[Wait]) -> list[BlockedFinding]:
+        """Return blockers with the state of each of their gates."""
+        return [
+            replace(
+                wait.blocked, gates=gate_states(action.finding, self._gate_context(action.finding), gates_of(action))
+            )
+            if (action := wait.action) is not None
+            else wait.blocked
+            for wait in waits
+        ]

@@ -1,0 +1,154 @@
+"""Waits at each deposed primary that does not respond, so that it is read-only the moment it does.
+
+A hung primary that was replaced is still writable when it continues. Discovery would notice this only at its next
+probe, too late for connected applications. So a query waits at each of these servers, on a session that was opened
+before it hung, else on a long connection attempt. When it is answered, the first statement of a fence is sent at once;
+the role `deposed` is its recorded intent. The decision then gets that reading, and fences the server on that session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from datetime import timedelta
+from functools import partial
+from itertools import islice
+from types import TracebackType
+from typing import Final, Self
+
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import Role
+from services.recovery.core.model.step import Step
+from services.recovery.core.plan.steps import lock_out_step
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+MAX_WATCHED: Final = 8
+"""Maximum number of watched servers, the most recently replaced first; discovery finds the others."""
+_AGAIN_S: Final = 0.2
+"""Pause between two attempts at a server that refuses connections: it may return within seconds."""
+_REST_S: Final = 1.0
+"""Pause after an answer: discovery needs a moment to see that the server is back."""
+_ROUND: Final = timedelta(seconds=1)
+"""Interval at which the set of open sessions at primaries is updated."""
+
+
+class DeposedWatcher:
+    """Watches each silent deposed member; call `update` after every change. All watches end on exit."""
+
+    def __init__(self, node: RecoveryNode, on_writable: Callable[[Instance], None]) -> None:
+        """Create the component; `on_writable` gets the reading of a server that has answered as a writable one."""
+        self._node = node
+        self._state = node.state
+        self._may_change = node.policies.allows_changes
+        self._on_writable = on_writable
+        self._tasks = asyncio.TaskGroup()
+        self._standing: dict[tuple[InstanceKey, int], asyncio.Task[None]] = {}
+        self._last_check = utc_now()
+        self._publications = -1
+
+    async def __aenter__(self) -> Self:
+        await self._tasks.__aenter__()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        for task in self._standing.values():
+            task.cancel()
+        await self._tasks.__aexit__(kind, error, traceback)
+
+    def update(self) -> None:
+        """Watch all deposed members that are silent now, and stop watching the others."""
+        token = self._node.token
+        absent = self._absent() if token is not None else []
+        wanted = {(instance.key, token or 0): (primary, instance) for primary, instance in absent}
+        for place in [entry for entry in self._standing if entry[1] != token]:
+            self._standing.pop(place).cancel()
+        for place, (primary, instance) in wanted.items():
+            task = self._standing.get(place)
+            if task is None or task.done():
+                self._standing[place] = self._tasks.create_task(self._await_answer(primary, instance, place[1]))
+        self._stand_by([instance for _, instance in absent], token)
+
+    def _stand_by(self, absent: list[Instance], token: int | None) -> None:
+        """Keep sessions open at primaries, in case one hangs; those that already hang keep theirs."""
+        node_state, now = self._state, utc_now()
+        changed = node_state.publications != self._publications
+        if not changed and self._last_check <= now < self._last_check + _ROUND:
+            return
+        self._publications, self._last_check = node_state.publications, now
+        if token is None:
+            self._node.executor.keep_sessions((), 0)
+            return
+        known = node_state.snapshot.instances
+        guarded = (
+            primary
+            for primary in node_state.primaries.values()
+            if self._may_change(primary.cluster_id, primary.endpoint)
+        )
+        present = [known[primary.endpoint] for primary in guarded if primary.endpoint in known]
+        self._node.executor.keep_sessions([*present, *absent], token)
+
+    def _absent(self) -> list[tuple[PublishedPrimary, Instance]]:
+        records = sorted(
+            (record for record in self._state.primaries.values() if record.epoch > 1 or record.recovery_id),
+            key=lambda record: -record.log_index,
+        )
+        silent = ((record, server) for record in records for server in self._silent_deposed(record))
+        return list(islice(silent, MAX_WATCHED))
+
+    def _silent_deposed(self, record: PublishedPrimary) -> Iterator[Instance]:
+        for member in record.members:
+            server = self._state.snapshot.at(member.endpoint) if member.role is Role.DEPOSED else None
+            if server is None or server.server_uuid not in ("", member.server_uuid) or server.group is not None:
+                continue
+            if not server.reading.last_check_valid and self._may_change(record.cluster_id, server.key):
+                yield server
+
+    def _is_absent(self, cluster_id: str, instance: Instance) -> bool:
+        record = self._state.primaries.get(cluster_id)
+        return record is not None and any(server.key == instance.key for server in self._silent_deposed(record))
+
+    def _lock_out(self, cluster_id: str, instance: Instance) -> tuple[Step, LeaseGuard] | None:
+        """Return the lock-out of a server that has answered, or None if it must not be sent. Thread-safe."""
+        state, guard, now = self._state, self._node.lease.guard(), utc_now()
+        record = state.primaries.get(cluster_id)
+        if guard is None or record is None or record.is_paused(now):
+            return None
+        is_deposed = any(
+            member.role is Role.DEPOSED and member.endpoint in (instance.key, *instance.other_endpoints)
+            for member in record.members
+            if member.server_uuid != record.partner
+        )
+        step = lock_out_step(instance)
+        is_forbidden = self._node.policies.forbids(step, instance, cluster_id, automatic=True)
+        is_in_downtime = state.registry.downtime_of(cluster_id, instance.key, now) is not None
+        return (step, guard) if is_deposed and not (is_forbidden or is_in_downtime) else None
+
+    async def _await_answer(self, primary: PublishedPrimary, instance: Instance, token: int) -> None:
+        """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""
+        while self._node.token == token and self._is_absent(primary.cluster_id, instance):
+            try:
+                answer = await self._node.executor.await_answer(
+                    instance, token, partial(self._lock_out, primary.cluster_id, instance)
+                )
+            except Exception:  # A hostile server may send anything; it must not end the recoveries of others.
+                log.exception("recovery.former_primary_not_read", extra={"instance": str(instance.key)})
+                await asyncio.sleep(_REST_S)
+                continue
+            if not answer.reading.last_check_valid:
+                await asyncio.sleep(_AGAIN_S)
+                continue
+            facts = {"instance": str(instance.key), "cluster": primary.cluster_id, "read_only": answer.read_only}
+            log.info("recovery.former_primary_answers", extra=facts)
+            if answer.read_only is False:
+                self._on_writable(answer)
+            await asyncio.sleep(_REST_S)
+            return

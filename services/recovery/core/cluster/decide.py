@@ -1,0 +1,360 @@
+"""The decision: when primacy does anything to a cluster. Pure.
+
+`decide` compares the record of a cluster with the readings of its servers, by the table in `docs/concepts/roles.md`.
+The functions below are its rows, in order. They return notes for the record and call for procedures; a procedure starts
+if every gate is open and its dry run succeeds. The first one that can start wins, and each other one becomes a `Wait`.
+
+While a procedure is open, it alone changes roles. Only fences run beside it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+from services.recovery.core.cluster import remedies
+from services.recovery.core.cluster.decision import Action, Decision, Row, Wait
+from services.recovery.core.cluster.directory import sole_writer
+from services.recovery.core.cluster.gates import blocked_by, first_blocker, gates_of
+from services.recovery.core.cluster.members import ClusterState, Members, Server
+from services.recovery.core.durability import awaited_servers
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.member import REPLACED, Role
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.situation import instance_of
+from services.shared.registry.policy import Mode
+from services.shared.topology.instance import Instance
+
+
+def decide(state: ClusterState) -> Decision:
+    """Return what to record and to do in a cluster now, and what is waited for."""
+    members = Members(state)
+    if (writer := _new_primary(members)) is not None:
+        return Decision(rows=members.rows, publish=writer)
+    if members.primary is not None:
+        _note_members(members, members.primary)
+    calls = list(_calls(members))
+    members.end_back_offs(call.finding for call in calls if isinstance(call, Action))
+    return _choose(members, calls)
+
+
+# Row 1: the directory follows the servers only where primacy does not decide.
+
+
+def _new_primary(members: Members) -> Instance | None:
+    """Return the writer to publish in a new cluster, a group, or a cluster that primacy only watches."""
+    state, primary = members.state, members.primary
+    if state.open is not None or (primary is not None and primary.leads):
+        return None
+    writer = sole_writer(state.snapshot, state.cluster_id)
+    if writer is None or state.other_record(writer.server_uuid) is not None:
+        return None
+    if primary is None or (primary.instance is None and writer.server_uuid == primary.member.server_uuid):
+        return writer
+    server = members.by_uuid(writer.server_uuid)
+    if server is None or server.reading is None or primary.is_outdated:
+        return None
+    is_watched = state.policy.mode is not Mode.ACT and server.role not in REPLACED and members.is_deserted(primary)
+    if is_watched or server.is_in_group_of(primary):
+        members.rows.add(Row.HANDS_OFF)
+        return writer
+    if server.role is Role.CLAIMED and primary.follows(server) and not (primary.surplus(server) or state.is_paused):
+        members.rows.add(Row.ADOPT)  # An operator has done everything that a procedure would do.
+        return writer
+    return None
+
+
+# Rows 2, 3, 12 and 15: notes.
+
+
+def _note_members(members: Members, primary: Server) -> None:
+    members.admit()
+    for server in members.responding():
+        _note_role(members, server, primary)
+    for server in members.responding():
+        if server.role is Role.REPLICA and members.role_of_source(server) in REPLACED:
+            members.note(Row.STRANDED, server, role=Role.LEFT)
+    for server in members.with_role(Role.CLAIMED):
+        if server.is_silent and _outlasts_claim(primary, server):
+            members.note(Row.CLAIM_ENDED, server, role=Role.DEPOSED)
+
+    is_confirmed = primary.reading is not None and primary.reading.writable and not members.with_role(Role.CLAIMED)
+    if is_confirmed and not primary.is_recorded_process and members.has_kept_everything(primary):
+        members.note(Row.RESTARTED, primary, process=primary.process, position=primary.position)
+
+
+def _note_role(members: Members, server: Server, primary: Server) -> None:
+    """Note what the reading of a member other than the primary shows."""
+    reading = server.reading
+    assert reading is not None
+    follows = server.replicates and members.role_of_source(server) in (Role.PRIMARY, Role.REPLICA)
+    match server.role:
+        case _ if reading.group is not None or members.is_partner(server):  # It may be writable by design.
+            members.note(Row.REJOIN, server, role=Role.REPLICA, process=0)
+        case Role.REPLICA | Role.LEFT if server.is_promoted_by_hand:
+            if _has_replaced(members, server, primary):
+                members.note(Row.PROMOTED_BY_HAND, server, role=Role.CLAIMED)
+            elif primary.takes_writes and not primary.has_restarted:
+                members.note(Row.TWO_WRITERS, server, process=0)
+        case Role.REPLICA | Role.LEFT if not server.has_started_writable:
+            process = server.process if reading.read_only else 0
+            members.note(Row.REJOIN, server, role=Role.REPLICA if follows else server.role, process=process)
+            if server.role is Role.LEFT and server.member.failures and server.cannot_apply(primary):
+                members.note(Row.REJOIN, server, role=Role.DIVERGED)
+        case Role.CLAIMED if follows or not reading.takes_writes:
+            members.note(Row.CLAIM_ENDED, server, role=Role.LEFT if reading.channels else Role.DEPOSED)
+        case Role.FENCED | Role.DIVERGED | Role.COPYING if follows and not reading.takes_writes:
+            members.note(Row.REJOIN, server, role=Role.REPLICA, process=server.process)
+        case Role.FENCED if server.member.failures and server.cannot_apply(primary):
+            members.note(Row.REJOIN, server, role=Role.DIVERGED)
+        case Role.DEPOSED if follows and not reading.takes_writes and members.state.policy.mode is not Mode.ACT:
+            members.note(Row.HANDS_OFF, server, role=Role.REPLICA, process=server.process)
+
+
+def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
+    """Return whether a member was promoted by hand in place of the primary, and not beside it.
+
+    Row 9 clears the process of a member that writes beside the primary. That may be a branch from long ago, so it must
+    lack nothing.
+    """
+    if members.takes_no_writes(primary):
+        return promoted.is_recorded_process or not primary.surplus(promoted)
+    # No node has seen the outage, but the primary has restarted, and has no replica left.
+    is_abandoned = (
+        primary.has_restarted and members.are_read_since_restart(primary) and not members.receives_from(primary)
+    )
+    return is_abandoned and promoted.is_recorded_process
+
+
+def _outlasts_claim(primary: Server, claimed: Server) -> bool:
+    """Return whether the primary has kept its role although a claimed member has fallen silent."""
+    if primary.takes_writes and not primary.has_restarted:
+        return True
+    return primary.has_restarted and claimed.has_ended and not claimed.was_writable
+
+
+# Rows 4 to 18: procedures.
+
+
+def _calls(members: Members) -> Iterator[Action | Wait]:
+    """Yield what the rows call for, the most urgent first."""
+    primary = members.primary
+    if primary is None:
+        yield from _findings(members)
+        return
+    yield from _fences(members, primary)
+    yield from _two_writers(members, primary)
+    if claimed := members.with_role(Role.CLAIMED):
+        yield from _claims(members, primary, claimed)
+    elif primary.stranger is not None:
+        yield _replace(members, Row.FAILED, primary.stranger, "another server has the address of the primary")
+    elif primary.reading is not None and (lost := members.lost_in_restart(primary)):
+        yield _replace(members, Row.LOST_DATA, primary.reading, f"it has lost transactions in a restart: {lost}")
+    else:
+        if primary.has_restarted and primary.is_read_only:
+            yield _reopen(members, primary)
+        yield from _findings(members)
+    if primary.leads and not claimed:
+        yield from _returns(members, primary)
+        if members.state.is_drifting:
+            yield members.action(Row.DRIFT, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy")
+
+
+def _fences(members: Members, primary: Server) -> Iterator[Action]:
+    """Rows 4 to 6: no member but the primary takes writes, unless an operator has promoted it."""
+    compared_with = primary.key if primary.reading is not None else None
+    for server in members.responding():
+        if not server.takes_writes:
+            continue
+        if server.role in REPLACED:
+            row = Row.DEPOSED if server.role is Role.DEPOSED else Row.FENCE_LIFTED
+            reason = f"it takes writes, but has the role `{server.role.value}`"
+        elif server.has_started_writable:
+            row, reason = Row.STARTED_WRITABLE, "it is a replica, and has started writable"
+        elif server.is_read_only and members.was_primary(server):
+            row, reason = Row.FENCE_LIFTED, "privileged clients still write to this former primary"
+        else:
+            continue
+        yield members.action(row, RecoveryKind.FORMER_PRIMARY, server.key, reason, compared_with)
+
+
+def _two_writers(members: Members, primary: Server) -> Iterator[Wait]:
+    """Row 9: only an operator can choose between two writers."""
+    for server in members.responding() if primary.takes_writes else ():
+        is_rival = server.role is Role.CLAIMED and not primary.has_restarted
+        if is_rival or (server.role in (Role.REPLICA, Role.LEFT) and server.is_promoted_by_hand):
+            yield members.wait(Row.TWO_WRITERS, server.key, *remedies.of_two_writers(members, primary, server))
+
+
+def _claims(members: Members, primary: Server, claimed: list[Server]) -> Iterator[Action | Wait]:
+    """Rows 7 to 9: a member was promoted, but is not published."""
+    successor, *others = claimed
+    restarted = primary.stranger or (primary.reading if primary.has_restarted else None)
+    if restarted is not None and restarted.takes_writes:
+        reason = f"it has started writable after {successor.key} was promoted"
+        compared_with = successor.key if successor.reading is not None else None
+        yield members.action(
+            Row.RESTARTED_BESIDE_CLAIM, RecoveryKind.FORMER_PRIMARY, primary.key, reason, compared_with
+        )
+    elif others or successor.is_silent:
+        yield members.wait(Row.TWO_WRITERS, primary.key, *remedies.of_doubtful_claims(primary, claimed))
+    elif successor.reading is not None and members.takes_no_writes(primary):
+        reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
+        adoption = members.action(Row.ADOPT, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
+        failure = members.failure_of(primary)
+        yield adoption if failure is None else replace(adoption, finding=failure, is_reported=True)
+
+
+def _replace(members: Members, row: Row, server: Instance, reason: str) -> Action:
+    """Rows 10 and 11: the server at the primary's address lacks its data. The fence never waits for the failover."""
+    kind = RecoveryKind.FORMER_PRIMARY if server.takes_writes else RecoveryKind.DEAD_PRIMARY
+    return members.action(row, kind, server.key, reason)
+
+
+def _reopen(members: Members, primary: Server) -> Action | Wait:
+    """Row 12: a restart never changes a role."""
+    if holders := members.silent_holders(primary):
+        return members.wait(Row.RESTARTED, primary.key, *remedies.of_silent_holders(primary, holders))
+    return members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+
+
+def _findings(members: Members) -> Iterator[Action]:
+    """Rows 10, 13 and 14: what analysis has found."""
+    for finding in members.state.findings:
+        kind = finding.recovery
+        row = Row.READ_ONLY if kind is RecoveryKind.READ_ONLY_PRIMARY else Row.FAILED
+        yield Action(Row.DEAD_SOURCE if kind is not None and kind.about_replica else row, finding, is_reported=True)
+
+
+def _returns(members: Members, primary: Server) -> Iterator[Action | Wait]:
+    """Rows 4, 16 and 17: members return below a writable primary. A copy takes longest, so it comes last."""
+    rebuilds: list[Action | Wait] = []
+    for server in members.responding():
+        is_intact = server.role is Role.LEFT and not server.is_promoted_by_hand
+        if not (server.is_read_only or is_intact) or server.role in (Role.REPLICA, Role.CLAIMED):
+            continue
+        policy, reason = members.state.policy_of(server.key), f"it has the role `{server.role.value}`"
+        rejoin = members.action(Row.REJOIN, RecoveryKind.REJOIN, server.key, reason, primary.key)
+        if server.role is Role.DEPOSED:  # A rejoin begins with the same fence and comparison.
+            is_enough = policy.rejoin_automatically and _obstacle(members, rejoin) is None
+            fence = members.action(Row.DEPOSED, RecoveryKind.FORMER_PRIMARY, server.key, reason, primary.key)
+            yield rejoin if is_enough else fence
+            continue
+        may_rejoin = server.role in (Role.FENCED, Role.LEFT)
+        if may_rejoin and policy.rejoin_automatically:
+            yield rejoin
+            obstacle = _obstacle(members, rejoin)
+            may_rejoin = obstacle is None or obstacle.plan is None
+        if not may_rejoin and policy.rejoin_automatically and policy.rebuild_automatically:
+            rebuilds.append(members.action(Row.REBUILD, RecoveryKind.REBUILD, server.key, reason, primary.key))
+        elif server.role in (Role.DIVERGED, Role.COPYING):
+            rebuilds.append(members.wait(Row.REBUILD, server.key, *remedies.of_rebuild(server)))
+    yield from rebuilds
+    for server in members.with_role(*REPLACED):
+        if server.stranger is not None and not server.stranger.sources and members.was_primary(server):
+            yield members.wait(Row.REBUILD, server.key, *remedies.of_stranger(server))
+
+
+# The gates and the dry run.
+
+
+@dataclass(frozen=True, slots=True)
+class _Obstacle:
+    """Why a procedure cannot start: a closed gate, a `plan` that is a refusal, or neither: an outdated reading."""
+
+    blocked: BlockedFinding | None = None
+    plan: Plan | None = None
+
+
+def _blocker(state: ClusterState, action: Action, *, despite: str = "") -> BlockedFinding | None:
+    """Return the first closed gate of a call, apart from the one with this name."""
+    gates = [gate for gate in gates_of(action) if gate.name != despite]
+    return first_blocker(action.finding, state.gate_context(action.finding), gates)
+
+
+def _obstacle(members: Members, action: Action) -> _Obstacle | None:
+    """Return what keeps a procedure from starting, apart from another one that is open."""
+    if (blocked := _blocker(members.state, action, despite="open_recovery")) is not None:
+        return _Obstacle(blocked)
+    if action.is_reported and not members.is_current(action.finding):
+        return _Obstacle()
+    if action.is_fence or action.kind is RecoveryKind.RECONCILE:  # Nothing refuses these.
+        return None
+    plan = members.state.plan(action)
+    if plan.chosen is not None and (action.row is not Row.ADOPT or plan.chosen == action.target):
+        return None
+    return _Obstacle(blocked_by(action.finding, remedies.of_refusal(action, plan)), plan)
+
+
+def _choose(members: Members, calls: list[Action | Wait]) -> Decision:
+    state = members.state
+    decision = Decision(members.rows, is_settled=members.is_settled and not calls)
+    if state.open is None:
+        decision.notes, decision.removed = members.notes, members.removed
+    for call in calls:
+        members.rows.add(call.row)
+        if isinstance(call, Wait):
+            decision.waits.append(call)
+        elif state.open is not None:
+            _beside(members, call, decision)
+        elif (obstacle := _obstacle(members, call)) is not None:
+            _wait(members, call, obstacle.blocked, decision)
+        elif decision.procedure is None:
+            decision.procedure = call
+            if call.kind is not None and call.kind.counts_as_promotion:
+                break  # Every further dry run would lengthen the outage.
+    return decision
+
+
+def _beside(members: Members, action: Action, decision: Decision) -> None:
+    """Decide about a call while another procedure is open: a fence runs beside it, and an outage cancels it."""
+    running = members.state.open
+    assert running is not None
+    is_own = running.failed == action.server and running.kind is action.kind
+    is_due = (
+        instance_of(members.state.snapshot, action.server).takes_writes
+        if action.is_fence
+        else not is_own and _is_urgent(members, action)
+    )
+    if is_due and _obstacle(members, action) is None:
+        (decision.fences if action.is_fence else decision.cancels_repairs).append(action.server)
+    if action.is_reported:
+        blocked = _blocker(members.state, action)
+        if blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN and action.kind is not None:
+            decision.cancels_changes.append(action.server)
+        if running.failed != action.server:
+            _wait(members, action, blocked, decision)
+
+
+def _is_urgent(members: Members, action: Action) -> bool:
+    """Return whether writes depend on a call more than on the open procedure."""
+    running, primary = members.state.open, members.primary
+    assert running is not None
+    if not (running.kind.attaches or running.kind in (RecoveryKind.RECONCILE, RecoveryKind.TOPOLOGY_CHANGE)):
+        return False
+    if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
+        awaited = awaited_servers(members.state.situation(primary.key))
+        return action.server != running.failed and any(server.key == action.server for server in awaited)
+    if action.kind is None or action.kind.counts_as_promotion:
+        return action.kind is not None
+    is_repaired_by_hand = running.change is not None and running.failed == action.server
+    repairs = (RecoveryKind.RECONNECT, RecoveryKind.READ_ONLY_PRIMARY, RecoveryKind.RESTARTED_PRIMARY)
+    return primary is not None and action.server == primary.key and action.kind in repairs and not is_repaired_by_hand
+
+
+def _wait(members: Members, action: Action, blocked: BlockedFinding | None, decision: Decision) -> None:
+    """Add why a call is not followed, unless it needs no recovery, or its server already waits for something."""
+    finding = action.finding
+    is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
+    if blocked is None or is_waiting or not finding.calls_for_recovery:
+        return
+    on_leader, mode = blocked, members.state.policy_of(action.server).mode
+    if blocked.blocker is BlockerKind.NOT_LEADER:
+        on_leader = _blocker(members.state, action, despite="lease") or blocked
+    elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
+        plan = members.state.plan(action) if finding.actionable and action.kind is not None else None
+        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {remedies.advice(plan)}")
+    if blocked.blocker in (BlockerKind.POLICY, BlockerKind.PAUSED):
+        members.rows.add(Row.HANDS_OFF)
+    decision.waits.append(Wait(action.row, blocked, on_leader, action))

@@ -1,0 +1,181 @@
+"""How a procedure changes the record of its cluster. Pure.
+
+Each function returns notes that are written in the same log entry as their cause. A role is therefore stored before the
+statement that needs it is sent, and stays when the journal has long evicted the recovery.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.finding import PublishedPrimary
+from services.recovery.core.model.member import REPLACED, Member, Role
+from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.run import Run
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+
+UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
+"""The next try of a procedure that an operator has cancelled."""
+_PAUSES: Final = {
+    RecoveryKind.FORMER_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
+    RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
+}
+"""The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
+_PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
+_ONLY_REQUESTED: Final = (
+    RecoveryKind.SWITCHOVER,
+    RecoveryKind.FORCED_FAILOVER,
+    RecoveryKind.FORCED_TAKEOVER,
+    RecoveryKind.TOPOLOGY_CHANGE,
+)
+
+
+def unread_identity(endpoint: InstanceKey) -> str:
+    """Return what stands for the UUID of a primary that was replaced without ever being read."""
+    return str(uuid.uuid5(uuid.NAMESPACE_DNS, str(endpoint)))
+
+
+def member_at(record: PublishedPrimary | None, snapshot: TopologySnapshot, endpoint: InstanceKey) -> Member | None:
+    """Return the member that responds at an endpoint, else the one that the record has there; the primary first."""
+    if record is None:
+        return None
+    recorded = (member for member in record.members if snapshot.known_as(member.endpoint) == endpoint)
+    at_address = min(recorded, key=lambda member: member.role is not Role.PRIMARY, default=None)
+    if at_address is not None and at_address.role is Role.PRIMARY:
+        return at_address
+    return record.member(snapshot.uuid_of(endpoint)) or at_address
+
+
+def _member(record: PublishedPrimary | None, server: Instance) -> Member:
+    known = record.member(server.server_uuid) if record is not None else None
+    return known or Member(server.server_uuid, server.key, Role.REPLICA)
+
+
+def notes_of_steps(record: PublishedPrimary | None, run: Run, steps: Iterable[Step]) -> list[Member]:
+    """Return the roles that follow from steps: a promotion claims its server, and a copy may delete its data."""
+    notes = []
+    for step in steps if record is not None else ():
+        if step.instance is None or step.kind not in (StepKind.PROMOTE, StepKind.COPY):
+            continue
+        member = _member(record, run.server(step.instance))
+        if member.role is Role.PRIMARY or not member.server_uuid:
+            continue
+        if step.state is StepState.RUNNING:
+            notes.append(replace(member, role=Role.CLAIMED if step.kind is StepKind.PROMOTE else Role.COPYING))
+        elif step.kind is StepKind.COPY:
+            notes += [replace(member, role=Role.LEFT)] if step.state is StepState.DONE else []
+        elif step.state in (StepState.FAILED, StepState.SKIPPED) and step.instance not in run.recovery.maybe_promoted:
+            notes.append(replace(member, role=Role.LEFT))
+    return notes
+
+
+def notes_of_publication(
+    record: PublishedPrimary | None, cluster: Iterable[Instance], primary: Instance, recovery: Recovery | None = None
+) -> list[Member]:
+    """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
+
+    Args:
+        cluster: The servers of the cluster, as last read.
+    """
+    moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
+    doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
+    notes = [
+        Member(primary.server_uuid, primary.key, Role.PRIMARY, primary.process, position=primary.executed_gtid_set)
+    ]
+    for server in cluster:
+        member = _member(record, server)
+        is_new = record is None or record.member(server.server_uuid) is None
+        if server.key == primary.key or not server.server_uuid or (recovery and server.key == recovery.failed):
+            continue
+        if server.key in doubtful:
+            notes.append(replace(member, role=Role.DEPOSED))
+        elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
+            notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
+    if recovery is not None and (record is None or not record.members):
+        identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
+        notes.append(Member(identity, recovery.failed, Role.DEPOSED))
+    return notes
+
+
+def notes_of_end(record: PublishedPrimary | None, run: Run) -> list[Member]:
+    """Return the roles that the steps of a recovery have established, and the back-off of its server."""
+    if record is None:
+        return []
+    notes = {member.server_uuid: member for member in _roles_at_end(record, run) if member.server_uuid}
+    subject = member_at(record, run.snapshot, run.recovery.failed)
+    if subject is not None:
+        subject = notes.get(subject.server_uuid, subject)
+        if (delayed := with_back_off(subject, run.recovery, run.now)) != subject:
+            notes[subject.server_uuid] = delayed
+    return list(notes.values())
+
+
+def _roles_at_end(record: PublishedPrimary, run: Run) -> Iterator[Member]:
+    recovery, server = run.recovery, run.old_primary
+    subject = _member(record, server)
+    if recovery.epoch:
+        yield from _roles_after_promotion(record, run)
+    elif subject.role is Role.PRIMARY:
+        if recovery.state.promoted and run.is_done(StepKind.MAKE_WRITABLE):
+            yield replace(subject, process=server.process, position=server.executed_gtid_set)
+    elif recovery.kind.attaches and recovery.state.promoted:
+        yield replace(subject, role=Role.REPLICA, process=server.process)
+    elif recovery.change is not None:
+        is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
+        if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
+            yield replace(subject, role=Role.REPLICA)
+    elif (
+        run.is_done(StepKind.FENCE, server.key) and subject in record.members and not recovery.last_step(StepKind.COPY)
+    ):
+        yield replace(subject, role=_role_after_fence(subject.role, run), process=server.process)
+
+
+def _role_after_fence(role: Role, run: Run) -> Role:
+    recovery = run.recovery
+    is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
+    if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
+        return role
+    if recovery.loss.gtid_set:
+        return Role.DIVERGED
+    return Role.FENCED if role is Role.DEPOSED else role
+
+
+def _roles_after_promotion(record: PublishedPrimary, run: Run) -> Iterator[Member]:
+    recovery = run.recovery
+    repointed = {step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance}
+    repointed = {key for key in repointed if run.is_done(StepKind.REPOINT, key)}
+    if recovery.kind is RecoveryKind.SWITCHOVER and not run.terms.start_replication:
+        repointed.add(recovery.failed)
+    for server in map(run.server, sorted(repointed - set(recovery.lost_replicas))):
+        member = _member(record, server)
+        if server.key == recovery.failed:
+            yield replace(member, role=Role.REPLICA, process=server.process)
+        elif member.role not in REPLACED:
+            yield replace(member, role=Role.REPLICA)
+
+
+def with_back_off(member: Member, recovery: Recovery, now: datetime) -> Member:
+    """Return the server of a recovery with the time of its next automatic one of that kind.
+
+    The pause doubles with each failure. A fence counts even if it succeeds: it may not last.
+    """
+    kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FORMER_PRIMARY and recovery.started_by == AUTOMATIC
+    if kind in _ONLY_REQUESTED or kind is RecoveryKind.RECONCILE or recovery.cancelled_by.startswith(PREEMPTED_BY):
+        return member
+    if recovery.state.promoted and not is_fence:
+        return member.without_back_off() if member.failed_kind is kind else member
+    failures = member.failures + 1 if member.failed_kind is kind else 1
+    first, longest = _PAUSES.get(kind, _PAUSE_OF_FINDINGS)
+    pause = min(longest, first * 2 ** min(failures - 1, 20))
+    next_try_time = UNTIL_ACKNOWLEDGED if recovery.cancelled_by else now + pause
+    return replace(member, failed_kind=kind, failures=failures, next_try_time=next_try_time)

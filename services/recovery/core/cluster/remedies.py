@@ -1,0 +1,108 @@
+"""Why the decision waits, and what an operator can do; each function returns the reason and the remedy. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from services.recovery.core.cluster.decision import Action, Row
+from services.recovery.core.cluster.members import Members, Server
+from services.recovery.core.cluster.registry_gates import Closed
+from services.recovery.core.model.finding import BlockerKind
+from services.recovery.core.model.member import Role
+from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
+from services.recovery.core.model.step import RecoveryKind
+from services.shared.mysql.gtid import GtidSet
+
+
+def of_two_writers(members: Members, primary: Server, rival: Server) -> tuple[str, str]:
+    """Compare two writers. The first advice keeps the one with more replicas, then the one with more of its own."""
+    of_rival, of_primary = rival.surplus(primary), primary.surplus(rival)
+    reason = (
+        f"{rival.key} was promoted by hand, and the primary {primary.key} takes writes too:"
+        f" {rival.key} has {_amount(of_rival)} that {primary.key} lacks, and lacks {_amount(of_primary)}"
+    )
+
+    def weight(server: Server, own: GtidSet | None) -> tuple[int, int]:
+        replicas = members.state.snapshot.direct_replicas(server.key)
+        return sum(replica.reading.last_check_valid and replica.replicating for replica in replicas), _count(own)
+
+    adopt = f"`primacy adopt {rival.key} --accept-loss` keeps it, and gives up what only {primary.key} has"
+    demote = f"`primacy read-only {rival.key} on` keeps {primary.key}, and gives up what only {rival.key} has"
+    first, second = (adopt, demote) if weight(rival, of_rival) > weight(primary, of_primary) else (demote, adopt)
+    return reason, f"{first}; or {second}; or `primacy split {rival.key} --name NEW` keeps both, as two clusters"
+
+
+def _count(transactions: GtidSet | None) -> int:
+    return 0 if transactions is None else transactions.count()
+
+
+def _amount(transactions: GtidSet | None) -> str:
+    count = "an unknown number of" if transactions is None else str(transactions.count())
+    return f"{count} {'transaction' if count == '1' else 'transactions'}"
+
+
+def of_doubtful_claims(primary: Server, claimed: Sequence[Server]) -> tuple[str, str]:
+    names, first = " and ".join(str(server.key) for server in claimed), claimed[0].key
+    if len(claimed) > 1:
+        return f"{names} may have been promoted", f"choose one with `primacy adopt {first}`; the others are fenced"
+    without_it = f"`primacy failover {primary.key}` promotes another replica"
+    if primary.reading is not None:
+        without_it = f"if it is permanently gone: `primacy forget {first}`"
+    return f"{first} may have been promoted, and does not respond", f"start it; or {without_it}"
+
+
+def of_silent_holders(primary: Server, holders: Sequence[Server]) -> tuple[str, str]:
+    names = ", ".join(str(server.key) for server in holders)
+    return (
+        f"{primary.key} has restarted without transactions that it had, and {names} may have them",
+        f"start {names}; or `primacy read-only {primary.key} off` gives them up",
+    )
+
+
+def of_rebuild(server: Server) -> tuple[str, str]:
+    if server.role is Role.COPYING:
+        return f"a copy to {server.key} was not completed", f"`primacy rebuild {server.key}` copies it again"
+    return f"the data of {server.key} differs from that of the primary", _rebuild(server)
+
+
+def of_stranger(server: Server) -> tuple[str, str]:
+    return f"{server.key} has returned without the data that it had as the primary", _rebuild(server)
+
+
+def _rebuild(server: Server) -> str:
+    return f"`primacy rebuild {server.key}` exports what the primary lacks, and replaces its data"
+
+
+def of_refusal(action: Action, plan: Plan) -> Closed:
+    """Return the blocker of a procedure whose dry run is a refusal."""
+    reason = plan.refusal_reason
+    if action.row is Row.ADOPT:
+        remedy = (
+            f"`primacy adopt {action.target} --accept-loss` keeps it, and gives up what it lacks; or"
+            f" `primacy read-only {action.target} on` gives up what only it has"
+        )
+        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
+    if not action.is_reported and any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
+        accept = f"primacy policy set {action.finding.cluster_id} --loss availability-first --reason WHY"
+        remedy = f"start {action.server} with its data; or `{accept}` gives up what no replica has"
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, f"{action.finding.description}; {reason}", remedy)
+    if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:
+        return Closed(BlockerKind.POLICY, reason, f"`primacy read-only {action.server} off`")
+    if plan.refusal is PlanRefusal.NOT_ENABLED:
+        return Closed(BlockerKind.POLICY, reason, "enable it with `primacy policy set`, or recover by hand")
+    if action.kind is not None and action.kind.attaches:
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, "remove the cause; it then returns automatically")
+    if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
+        remedy = "decide which server is the primary, and make the others read-only"
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, remedy)
+    remedy = "repair or add a replica, or change the policy; `primacy plan` shows why each replica is refused"
+    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, remedy)
+
+
+def advice(plan: Plan | None) -> str:
+    """Return what the mode `advise` adds to a blocker; None: no recovery exists."""
+    if plan is None:
+        return "and no recovery exists for it"
+    if plan.chosen is None:
+        return f"the recovery is also impossible at the moment: {plan.refusal_reason}"
+    return f"planned: {plan.kind.value} to {plan.chosen}, loss {plan.loss.state.value}"

@@ -1,0 +1,312 @@
+"""The table of `decide`, row by row: a record and readings, and what follows from them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from services.recovery.core.cluster.decision import Decision, Row
+from services.recovery.core.cluster.record import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
+from services.recovery.core.model.finding import BlockerKind, Finding, PublishedPrimary
+from services.recovery.core.model.member import Member, Pause, Role
+from services.recovery.core.model.recovery import PREEMPTED_BY, Record, Recovery
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.policy import PlanningPolicy
+from services.shared.registry.items import Registry, Scope
+from services.shared.registry.policy import Mode
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance, Rewind
+from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState
+from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.node import FINDING, Node
+from tests.support.recovery.topologies import (
+    CLUSTER,
+    NOW,
+    PROCESS,
+    READ,
+    UNREADABLE,
+    P,
+    gtids,
+    key,
+    primary,
+    record_of,
+    replica,
+    uuid,
+)
+from tests.support.registry_items import downtime_item
+
+ON: dict[str, Any] = {"io_state": ThreadState.ON}
+RESTARTED: dict[str, Any] = {"process": PROCESS + 60}
+UP, DEAD = primary(reading=READ), primary()
+READ_ONLY = replace(UP, read_only=True, super_read_only=True)
+A, B = replica("a", **ON), replica("b", **ON)
+ORPHAN = replica("b")
+DETACHED = replica("a", channels=())
+BY_HAND = replace(DETACHED, read_only=False, super_read_only=False)
+AHEAD = f"{gtids(100)},{A.server_uuid}:1-5"
+BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
+FENCE = RecoveryKind.FORMER_PRIMARY
+
+
+def node_with(*servers: Instance, record: PublishedPrimary | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
+    node = Node(FakeFleet(*servers), mode, planning=PlanningPolicy(**policy))
+    if record is not None:
+        node.publish(record)
+    return node
+
+
+def decided(*servers: Instance, role: Role = Role.REPLICA, findings: tuple[Finding, ...] = (), **more: Any) -> Decision:
+    """Return the decision about a cluster whose record has `p` as the primary, and this role for `a`."""
+    record = record_of(UP, *((B,) if any(server.key == B.key for server in servers) else ()), **{role.value: A})
+    node = node_with(*servers, **{"record": record, **more})
+    node.node_state.change_findings(findings, (), first=True)
+    return node.app.decisions.decide(CLUSTER)
+
+
+def started(decision: Decision) -> tuple[Row, RecoveryKind | None, str] | None:
+    action = decision.procedure
+    return None if action is None else (action.row, action.kind, action.server.host)
+
+
+def roles(decision: Decision) -> dict[str, Role]:
+    return {member.endpoint.host: member.role for member in decision.notes}
+
+
+def test_cluster_in_order_is_settled() -> None:
+    assert decided(UP, A, B) == Decision(is_settled=True, notes=[], removed=[])
+
+
+PROCEDURES = {
+    "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
+    "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
+    "deposed and read-only": ((UP, DETACHED), Role.DEPOSED, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
+    "deposed, with more": ((UP, replace(DETACHED, executed_gtid_set=AHEAD)), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
+    "fenced, and writable again": ((UP, BY_HAND), Role.FENCED, (Row.FENCE_LIFTED, FENCE, "a")),
+    "half copied and writable": ((UP, BY_HAND), Role.COPYING, (Row.FENCE_LIFTED, FENCE, "a")),
+    "half copied": ((UP, DETACHED), Role.COPYING, None),
+    "replica starts writable": (
+        (UP, replace(A, read_only=False, **RESTARTED)), Role.REPLICA, (Row.STARTED_WRITABLE, FENCE, "a"),
+    ),
+    "replica is made writable": ((UP, replace(A, read_only=False)), Role.REPLICA, None),
+    "replica is detached on purpose": ((UP, DETACHED), Role.REPLICA, None),
+    "primary restarts beside a claim": (
+        (replace(UP, **RESTARTED), BY_HAND), Role.CLAIMED, (Row.RESTARTED_BESIDE_CLAIM, FENCE, "p"),
+    ),
+    "no node saw the promotion": (
+        (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.RESTARTED_BESIDE_CLAIM, FENCE, "p"),
+    ),
+    "only replica is promoted": ((DEAD, BY_HAND), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
+    "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
+    "only this node misses the primary": ((DEAD, BY_HAND, B), Role.REPLICA, None),
+    "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.FAILED, FENCE, "p")),
+    "blank server is fenced": (
+        (replace(BLANK, read_only=True), A), Role.REPLICA, (Row.FAILED, RecoveryKind.DEAD_PRIMARY, "p"),
+    ),
+    "primary has lost its tail": (
+        (replace(READ_ONLY, **RESTARTED), replica("a", 101)), Role.REPLICA,
+        (Row.LOST_DATA, RecoveryKind.DEAD_PRIMARY, "p"),
+    ),
+    "primary uses lost GTIDs again": (
+        (replace(UP, rewind=Rewind(NOW, f"{uuid(1)}:91-100", reused=True), **RESTARTED), replica("a")), Role.REPLICA,
+        (Row.LOST_DATA, FENCE, "p"),
+    ),
+    "replica was read after the primary": ((replace(UP, **RESTARTED), replica("a", 101, **ON)), Role.REPLICA, None),
+    "primary restarts read-only": (
+        (replace(READ_ONLY, **RESTARTED), A), Role.REPLICA, (Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, "p"),
+    ),
+    "its replica still follows a deposed server": (
+        (replace(READ_ONLY, **RESTARTED), replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)),
+        Role.DEPOSED, (Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, "p"),
+    ),
+    "primary is made read-only": ((READ_ONLY, A), Role.REPLICA, None),
+    "left behind": ((UP, DETACHED), Role.LEFT, (Row.REJOIN, RecoveryKind.REJOIN, "a")),
+    "left behind, without a writer": ((READ_ONLY, DETACHED), Role.LEFT, None),
+    "follows a deposed server": (
+        (UP, replace(DETACHED, reading=UNREADABLE), replica("b", source=A.key)), Role.DEPOSED,
+        (Row.REJOIN, RecoveryKind.REJOIN, "b"),
+    ),
+    "diverged": ((UP, replace(DETACHED, executed_gtid_set=AHEAD)), Role.DIVERGED, None),
+    "has joined another cluster": (
+        (UP, replace(A, cluster_id="other", read_only=False)), Role.DEPOSED, None,
+    ),
+    "another server has its address": ((UP, replace(BY_HAND, server_uuid=uuid(77))), Role.DEPOSED, None),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("servers", "role", "expected"), PROCEDURES.values(), ids=PROCEDURES)
+def test_procedure(servers: tuple[Instance, ...], role: Role, expected: object) -> None:
+    assert started(decided(*servers, role=role)) == expected
+
+
+NOTES = {
+    "promoted by hand": ((DEAD, BY_HAND), Role.REPLICA, {"a": Role.CLAIMED}),
+    "claimed, and still a replica": ((DEAD, replica("a")), Role.CLAIMED, {"a": Role.LEFT}),
+    "claimed, and read-only again": ((DEAD, DETACHED), Role.CLAIMED, {"a": Role.DEPOSED}),
+    "claimed, and the primary continues": (
+        (UP, replace(BY_HAND, reading=UNREADABLE)),
+        Role.CLAIMED,
+        {"a": Role.DEPOSED},
+    ),
+    "claimed, and both are silent": ((DEAD, replace(BY_HAND, reading=UNREADABLE)), Role.CLAIMED, {}),
+    "follows again": ((UP, A), Role.LEFT, {"a": Role.REPLICA}),
+    "attached by hand": ((UP, A), Role.DIVERGED, {"a": Role.REPLICA}),
+    "new replica": ((UP, A, replica("c", **ON)), Role.REPLICA, {"c": Role.REPLICA}),
+    "blank server": ((UP, A, replica("c", channels=())), Role.REPLICA, {}),
+    "primary restarts writable": ((replace(UP, **RESTARTED), A), Role.REPLICA, {"p": Role.PRIMARY}),
+}
+
+
+@pytest.mark.parametrize(("servers", "role", "expected"), NOTES.values(), ids=NOTES)
+def test_note(servers: tuple[Instance, ...], role: Role, expected: dict[str, Role]) -> None:
+    assert roles(decided(*servers, role=role)) == expected
+
+
+def test_two_writers_are_compared_and_neither_is_changed() -> None:
+    rival = replace(BY_HAND, executed_gtid_set=AHEAD)
+    decision = decided(replace(UP, executed_gtid_set=gtids(102)), rival, replica("b", source=A.key, **ON))
+    (wait,) = decision.waits
+    assert (wait.row, decision.procedure) == (Row.TWO_WRITERS, None)
+    assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
+    assert wait.blocked.unblocks.startswith("`primacy adopt a:3306 --accept-loss` keeps it, and gives up")
+    assert "`primacy split a:3306 --name NEW`" in wait.blocked.unblocks
+    assert decided(UP, BY_HAND, B).waits[0].blocked.unblocks.startswith("`primacy read-only a:3306 on`")
+
+
+def test_branch_from_before_the_outage_is_not_adopted() -> None:
+    (noted,) = decided(UP, BY_HAND).notes
+    record = replace(record_of(UP), members=(*record_of(UP).members, noted))
+    decision = decided(replace(DEAD, executed_gtid_set=gtids(101)), BY_HAND, record=record)
+    assert (decision.procedure, decision.notes) == (None, [])
+
+
+def test_no_replica_is_promoted_beside_a_silent_claim() -> None:
+    decision = decided(DEAD, replace(BY_HAND, reading=UNREADABLE), ORPHAN, role=Role.CLAIMED, findings=(FINDING,))
+    assert decision.procedure is None
+    assert "a:3306 may have been promoted" in decision.waits[0].blocked.reason
+
+
+def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> None:
+    record = record_of(UP, A)
+    record = replace(record, members=tuple(replace(member, position=gtids(100)) for member in record.members))
+    emptied = replace(READ_ONLY, executed_gtid_set="", **RESTARTED)
+    decision = decided(emptied, replace(A, reading=UNREADABLE), record=record)
+    assert (decision.procedure, decision.waits[0].row) == (None, Row.RESTARTED)
+
+
+def test_rebuild_needs_the_policy() -> None:
+    servers = UP, replace(DETACHED, executed_gtid_set=AHEAD)
+    assert "`primacy rebuild a:3306`" in decided(*servers, role=Role.DIVERGED).waits[0].blocked.unblocks
+    allowed = decided(*servers, role=Role.DIVERGED, rebuild_automatically=True)
+    assert started(allowed) == (Row.REBUILD, RecoveryKind.REBUILD, "a")
+
+
+def test_pause_holds_back_even_a_fence() -> None:
+    record = replace(record_of(UP, deposed=A), pause=Pause("ada", "test", None))
+    decision = decided(UP, BY_HAND, record=record)
+    assert (decision.procedure, decision.waits[0].blocked.blocker) == (None, BlockerKind.PAUSED)
+
+
+def test_fence_of_a_blank_primary_does_not_wait_for_anti_flapping() -> None:
+    failover = Recovery("f", RecoveryKind.DEAD_PRIMARY, CLUSTER, key("z"), state=RecoveryState.SUCCEEDED, successor=P)
+    for blank, expected in ((BLANK, (Row.FAILED, FENCE, "p")), (replace(BLANK, read_only=True), None)):
+        node = node_with(blank, A, record=record_of(UP, A))
+        node.node_state.change_records([Record(failover, False, 7, 1, close_time=utc_now())], first=True)
+        assert started(node.app.decisions.decide(CLUSTER)) == expected
+
+
+def test_failure_counts_only_if_it_was_seen_after_the_downtime() -> None:
+    node = node_with(DEAD, replica("a"), record=record_of(UP, A))
+    node.apply_registry(downtime_item(Scope(instance=P), NOW, utc_now() + timedelta(hours=1)))
+    node.find()
+    node.node_state.change_registry(Registry(), complete=True)
+    assert node.app.decisions.decide(CLUSTER).procedure is None
+    node.probe()
+    assert started(node.app.decisions.decide(CLUSTER)) == (Row.FAILED, RecoveryKind.DEAD_PRIMARY, "p")
+
+
+def test_reading_from_before_a_promotion_does_not_count() -> None:
+    node = node_with(UP, BY_HAND, record=record_of(UP, A))
+    node.publish(replace(record_of(BY_HAND, deposed=UP), epoch=10))
+    assert node.app.decisions.decide(CLUSTER).procedure is None
+    node.probe()
+    assert started(node.app.decisions.decide(CLUSTER)) == (Row.DEPOSED, FENCE, "p")
+
+
+def test_primary_that_was_never_read_is_deposed_by_its_address() -> None:
+    record = record_of(UP)
+    record = replace(record, members=(*record.members, Member(unread_identity(A.key), A.key, Role.DEPOSED)))
+    assert started(decided(UP, BY_HAND, record=record)) == (Row.DEPOSED, FENCE, "a")
+
+
+def test_only_a_declared_co_primary_may_return_writable() -> None:
+    pair = replace(UP, channels=replica("x", source=A.key, **ON).channels, co_primary=True), replace(A, read_only=False)
+    assert started(decided(*pair, role=Role.DEPOSED)) == (Row.DEPOSED, FENCE, "a")
+    declared = decided(*pair, record=replace(record_of(UP, deposed=A), partner=A.server_uuid))
+    assert (declared.procedure, roles(declared)) == (None, {"a": Role.REPLICA})
+
+
+def in_group(server: Instance, role: GroupMemberRole) -> Instance:
+    return replace(server, group=GroupState("group-1", state=GroupMemberState.ONLINE, role=role))
+
+
+FOLLOWER = replica("b", source=A.key, **ON)
+PUBLICATIONS = {
+    "new cluster": ((UP, A), {"record": None}, "p"),
+    "lone server": ((UP,), {"record": None}, None),
+    "its replica does not replicate": ((UP, replica("a")), {"record": None}, None),
+    "two writers": ((UP, BY_HAND, B), {"record": None}, None),
+    "the old primary follows": ((replace(READ_ONLY, channels=FOLLOWER.channels), BY_HAND), {"role": Role.CLAIMED}, "a"),
+    "replicas were moved by hand": ((DEAD, BY_HAND, FOLLOWER), {}, None),
+    "the same, by another tool": ((DEAD, BY_HAND, FOLLOWER), {"mode": Mode.OBSERVE}, "a"),
+    "a deposed server has replicas": ((DEAD, BY_HAND, FOLLOWER), {"mode": Mode.OBSERVE, "role": Role.DEPOSED}, None),
+    "a group has elected": (
+        (in_group(DEAD, GroupMemberRole.PRIMARY), in_group(BY_HAND, GroupMemberRole.PRIMARY), ORPHAN), {}, "a",
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("servers", "more", "expected"), PUBLICATIONS.values(), ids=PUBLICATIONS)
+def test_publication(servers: tuple[Instance, ...], more: dict[str, Any], expected: str | None) -> None:
+    writer = decided(*servers, **more).publish
+    assert (writer and writer.key.host) == expected
+
+
+def failed(kind: RecoveryKind, times: int, **facts: Any) -> Member:
+    member = Member(A.server_uuid, A.key, Role.LEFT)
+    for _ in range(times):
+        member = with_back_off(
+            member, Recovery("r", kind, CLUSTER, A.key, **{"state": RecoveryState.FAILED, **facts}), NOW
+        )
+    return member
+
+
+@pytest.mark.parametrize(
+    ("kind", "times", "pause_s"),
+    [
+        (FENCE, 1, 1),
+        (FENCE, 50, 30),
+        (RecoveryKind.DEAD_PRIMARY, 2, 10),
+        (RecoveryKind.DEAD_PRIMARY, 50, 60),
+        (RecoveryKind.REJOIN, 50, 3600),
+    ],
+)
+def test_pause_doubles_up_to_a_limit(kind: RecoveryKind, times: int, pause_s: int) -> None:
+    assert failed(kind, times).next_try_time == NOW + timedelta(seconds=pause_s)
+
+
+def test_only_an_operator_cancels_for_good() -> None:
+    assert failed(RecoveryKind.REJOIN, 1, cancelled_by="ada").next_try_time == UNTIL_ACKNOWLEDGED
+    assert failed(RecoveryKind.REJOIN, 1, cancelled_by=f"{PREEMPTED_BY}p").next_try_time is None
+
+
+def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> None:
+    record = record_of(UP)
+    record = replace(record, members=(*record.members, failed(RecoveryKind.REJOIN, 1, cancelled_by="ada")))
+    assert decided(UP, DETACHED, record=record).waits[0].blocked.blocker is BlockerKind.LAST_ATTEMPT_FAILED
+    assert decided(UP, A, record=record).notes[0].next_try_time is None
+    fenced = replace(record, members=(record.members[0], replace(record.members[1], role=Role.FENCED)))
+    assert started(decided(UP, BY_HAND, record=fenced)) == (Row.FENCE_LIFTED, FENCE, "a")
