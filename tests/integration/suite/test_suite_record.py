@@ -16,6 +16,7 @@ from services.shared.topology.server import Flavor
 from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Fleet, Lab, LabInstance
+from tests.support.lab.replication import replicate
 from tests.support.outcome import assert_conditions
 from tests.support.suite import Suite
 
@@ -112,7 +113,7 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
 
 
 async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> a b; a -> c")
+    fleet = await lab.deploy("p -> a(c) b")
     async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         assert "has the source" in await operator.run("split {a} --name archive", code=1)
@@ -167,7 +168,7 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
     async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("partner set {a}")
-        await operator.run("relocate {a} --co-primary")
+        await replicate(fleet["p"], fleet["a"])
 
         async def is_pair() -> bool:
             instances = await node.instances()

@@ -97,7 +97,7 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
         raise Abort(checks[primary.key].error)
     if not isinstance(of_target, PreflightResult):
         raise Abort(f"{plan.chosen} cannot be promoted: {of_target.error if of_target else 'it was not checked'}")
-    if run.terms.start_replication and not of_target.has_account:
+    if run.terms.start_replication and plan.chosen not in primary.sources and not of_target.has_account:
         raise Abort(
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
             " password file, or ask for a switchover that does not start replication there"
