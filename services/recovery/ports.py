@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol
@@ -210,6 +210,9 @@ class Executor(Protocol):
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Read what only the planner of this topology change needs; data that the server refuses is omitted."""
+
+    async def privileged_clients(self, instance: Instance) -> Collection[str]:
+        """Return the connected clients that MariaDB's `read_only` does not bind, as `user@host`; none if not known."""
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
         """Keep a session open at each of these servers and close all others; changes nothing and returns at once.

@@ -150,6 +150,9 @@ class ModelExecutor:
         state = await self.read(instance)
         return replace(state, read_only=False) if is_writable else state
 
+    async def privileged_clients(self, instance: Instance) -> tuple[str, ...]:
+        return ()
+
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         return ServerDetails()
 

@@ -29,7 +29,7 @@ from services.ctl.commands.recoveries import show_started
 from services.ctl.failure import Exit
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import endpoint_text, line, strong
-from services.ctl.views.plan import plan_lines, run_plan_line
+from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
 
 _RequestT = TypeVar("_RequestT", bound=pb.StartSwitchoverRequest | pb.StartFailoverRequest)
 
@@ -150,6 +150,8 @@ async def _announce_target(
     request.expected_target = plan.chosen
     old = f"{plan.instance} (epoch {request.expected_epoch})"
     session.show_progress(line(f"replacing {old} with ", strong(plan.chosen)))
+    for warning in warning_lines(plan):
+        session.show_progress(warning)
 
 
 async def _show(

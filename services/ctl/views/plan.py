@@ -73,7 +73,12 @@ def plan_lines(plan: recovery_pb2.Plan, held_back: str = "") -> list[Line]:
         *([] if plan.refusal else [loss_line(plan.loss)]),
         *lost_replicas_lines(plan.lost_replicas),
         *_estimate(plan),
+        *warning_lines(plan),
     ]
+
+
+def warning_lines(plan: recovery_pb2.Plan) -> list[Line]:
+    return [line(bad("warning"), f": {plan.warning}")] if plan.warning else []
 
 
 def run_plan_line(epoch: int, target: str = "") -> Line:

@@ -54,6 +54,7 @@ from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, R
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.failover import refused
 from services.recovery.core.plan.planning import kind_if_dead
+from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.situation import Situation, dead_between, descendants_below
 from services.shared.registry.policy import Durability
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
@@ -146,7 +147,8 @@ class Requests:
             start_replication=terms.start_replication,
             catch_up_timeout=terms.catch_up_timeout or self._node.drain_timeout,
         )
-        return self._dry_run(situation, terms)
+        clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
+        return replace(self._dry_run(situation, terms), warning=unbound_warning(primary.key, clients))
 
     def _target(self, primary: Instance, terms: Terms, expected: Precondition) -> InstanceKey | None:
         """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""

@@ -21,6 +21,7 @@ from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding, PublishedPrimary
 from services.recovery.core.model.member import REPLACED, Member, Pause
 from services.recovery.core.model.recovery import Record, Recovery
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import utc_now
@@ -395,7 +396,7 @@ class RecoveryQueries:
         return self._corrected(self._record(recovery_id).recovery)
 
     def _corrected(self, recovery: Recovery) -> Recovery:
-        if not (recovery.kind.begins_with_freeze and recovery.epoch):
+        if not (recovery.epoch and (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER)):
             return recovery
         records = sorted(self._node_state.records_about(recovery.cluster_id, recovery.failed), key=_age)
         return with_actual_loss(recovery, [record.recovery for record in records])

@@ -28,10 +28,13 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
         return by_sql
     if not command.by_agent:
         return by_sql
+    is_written = responded is not None and responded.still_written
     # A server that refuses a login may be serving applications, unless it is known not to.
     may_be_serving = responded and responded.refused and not server.stalled and command.recovery.terms is None
+    is_replaced = command.recovery.successor is not None
+    kills = (command.kills or is_replaced) if is_written else (command.kills and not may_be_serving)
     try:
-        outcome, is_closed = await agents.fence(server.key, guard, kill=command.kills and not may_be_serving)
+        outcome, is_closed = await agents.fence(server.key, guard, kill=kills)
     except AgentFailed as failure:
         return replace(by_sql, error="; ".join(filter(None, (by_sql.error, f"its agent did not fence it: {failure}"))))
     if not is_closed:  # A supervisor may restart it writable.

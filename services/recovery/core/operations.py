@@ -17,7 +17,7 @@ import msgspec
 from services.shared.mysql.change_source import LATER, ChannelConfig, change_channel, change_source, position_options
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, lock_out
+from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -170,6 +170,13 @@ class SetReadLock(Operation, frozen=True):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return ("FLUSH TABLES WITH READ LOCK" if self.held else "UNLOCK TABLES",)
+
+
+class KeepReadLock(Operation, frozen=True):
+    """MariaDB: leaves a session that holds the global read lock until the effect of `RefuseAllWrites` ends."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (KEEP_READ_LOCK,)
 
 
 class PersistReadOnly(Operation, frozen=True):

@@ -16,6 +16,7 @@ from services.recovery.core.operations import (
     ChangeSource,
     Clone,
     EnableEvent,
+    KeepReadLock,
     KillSessions,
     Operations,
     PersistReadOnly,
@@ -52,9 +53,14 @@ def make_read_only(instance: Instance) -> Operations:
 
     A semi-synchronous MySQL primary without replicas acknowledges its commits at its timeout, and `super_read_only`
     waits for them. So applications are disconnected first, which needs no lock. See also `execute/fence.py`.
+
+    MariaDB needs the global read lock for that, which also holds up the applier. So a replica gets it only once a
+    client has overridden `tx_read_only`.
     """
     if dialect_of(instance).mariadb:
-        return (RefuseAllWrites(administrators=instance.super_read_only), KillSessions())
+        refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
+        needs_lock = not instance.super_read_only and (instance.overrides_fence or not instance.replicating)
+        return (*refusal, KeepReadLock()) if needs_lock else refusal
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()
     return SetOfflineMode(True), SetReadOnly(True), KillSessions(), SetSemiSync(source=False), SetOfflineMode(False)

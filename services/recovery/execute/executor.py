@@ -43,6 +43,7 @@ from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.configure import configure
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
 from services.recovery.execute.queries import (
+    privileged_clients,
     read_configuration,
     read_server,
 )
@@ -76,6 +77,7 @@ from services.shared.mysql.extra_transactions import extra_of
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
 
 log = logging.getLogger(__name__)
 
@@ -373,6 +375,11 @@ class MysqlExecutor:
             return await asyncio.get_running_loop().run_in_executor(pool, self._read, instance, limit, settings)
         finally:
             limit.end()
+
+    async def privileged_clients(self, instance: Instance) -> set[str]:
+        if instance.flavor is not Flavor.MARIADB or instance.stalled:
+            return set()
+        return await self._ask(instance, privileged_clients, otherwise=set())
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:

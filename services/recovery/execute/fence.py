@@ -10,7 +10,8 @@ to every client that is still connected. `offline_mode` does not keep privileged
 3. The sessions of applications are killed. No client is then left with a write in progress.
 4. Only then is the wait switched off. The commits end, the pending statement completes, and the queued writes fail.
 
-On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`.
+On MariaDB a killed session stops waiting, and one statement does everything: see `RefuseAllWrites`. Privileged sessions
+can override it, so the global read lock is kept as well. A server without that lock is judged by its own position.
 
 Nothing ends a commit that waits for the disk, so such a server cannot be made read-only. Its clients are disconnected
 and locked out instead, and a later fence does the rest.
@@ -39,20 +40,25 @@ from services.recovery.core.operations import (
     SetReadOnly,
     SetSemiSync,
 )
-from services.recovery.execute.queries import how_read_only, read_semi_sync, unbound_accounts
+from services.recovery.execute.queries import how_read_only, lock_keeper, read_semi_sync, unbound_accounts
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
     application_sessions,
     describe,
     end_application_sessions,
+    keep_read_lock,
     sessions,
 )
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.commit_waits import BACKUP_LOCK, select_sessions, wait_cause
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
+from services.shared.mysql.own_writes import own_position
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor, WaitCause
 
+WATCH: Final = timedelta(milliseconds=500)
+"""Enough for clients that reconnect immediately or after a short pause; applications use the new primary by then."""
 _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
 _LONGEST_PENDING: Final = timedelta(seconds=2.5)
@@ -89,6 +95,21 @@ def fence(work: AnyWork) -> StepResult:
         writers = unbound_accounts(work.session)
         outcome = f"{how_read_only(writers)}; application sessions were closed"
     return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(writers))
+
+
+def judged(work: AnyWork, fenced: FenceResult) -> FenceResult:
+    """Return the result of a fence of MariaDB; it has failed if the server's own position cannot be stopped."""
+    assert fenced.reading is not None
+    if fenced.reading.super_read_only or lock_keeper(work.session) is not None:
+        return fenced
+    position = own_position(fenced.reading)
+    if all(own_position(work.read()) == position for _ in polls(WATCH)):
+        return fenced
+    if keep_read_lock(work):
+        return replace(fenced, reading=work.read())
+    error = f"clients still write there; it is {fenced.outcome}"
+    reading = replace(work.read(), read_only_write_time=utc_now())
+    return FenceResult(work.number, StepState.FAILED, error=error, reading=reading, still_written=True, refused=True)
 
 
 def _is_still_stalled(work: AnyWork) -> bool:

@@ -13,7 +13,7 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import EnableEvent, Operations, SetReadOnly, SetSemiSync, apply_all
 from services.recovery.core.positions import channel_from, kept, salvage
 from services.recovery.execute.applier import end_waiting_appliers
-from services.recovery.execute.commits import admit_writes, release_read_lock
+from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.queries import read_semi_sync
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
@@ -62,7 +62,7 @@ def promote(work: AnyWork) -> StepResult:
     work.send_all(switches, (*writable, *rest))
     if not in_pair and not work.session.dialect.mariadb:
         end_waiting_appliers(work)  # Everything that was completely received is applied by now.
-    if locked := release_read_lock(work):
+    if locked := release_locks(work):
         raise StepFailed(f"it is still read-only: {locked}", (*writable, *rest))
     work.session.unpromoted = False
     work.send_all(writable, rest)

@@ -27,6 +27,7 @@ from services.shared.mysql.own_writes import continued_write_time, is_harmless
 from services.shared.mysql.process import process_of, select_process
 from services.shared.mysql.read_only import (
     BINDS_ADMINISTRATORS,
+    LOCK_KEEPER,
     exempting_privilege,
     read_only_of,
     tx_read_only_of,
@@ -256,6 +257,12 @@ def unbound_accounts(session: FencedSession) -> str | None:
         return ""
     named = ", ".join(accounts[:_NAMED]) + (f" and {len(accounts) - _NAMED} more" if len(accounts) > _NAMED else "")
     return f"{named} may still write ({privilege}): primacy's account needs SUPER to prevent it"
+
+
+def lock_keeper(session: FencedSession) -> int | None:
+    """Return the connection ID of the session of `KeepReadLock`; None: there is none."""
+    keeper = session.query(f"SELECT {LOCK_KEEPER} AS id")[0][0]["id"]
+    return None if keeper is None else int(keeper)
 
 
 def privileged_clients(session: FencedSession) -> set[str]:

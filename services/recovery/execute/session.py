@@ -26,7 +26,7 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, Statement
-from services.shared.mysql.errors import InvalidResponse, MysqlError, ServerTimeout, StatementFailed
+from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.read_only import read_only_of
 from services.shared.mysql.results import Row
 from services.shared.runtime.exclusive_resource import ExclusiveResource
@@ -259,6 +259,17 @@ class FencedSession:
             raise
         self.running, self._taken = "", answers[-1][0]["got"] == 1
         return True
+
+    def leave(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
+        """Send a statement that does not end, without waiting; the session can only be closed afterwards.
+
+        Raises:
+            LeaseLost, MysqlError: As `change`.
+        """
+        self.take(guard)
+        guard.check(nanoseconds(bound))
+        if not self._connection.ask(statement):
+            raise ConnectionLost(str(self.key), 0, "the statement could not be sent")
 
     def take(self, guard: LeaseGuard) -> None:
         """Become the only executor on this server: kill the sessions of older ones and take the lock, once.

@@ -30,6 +30,7 @@ from services.recovery.core.operations import (
     ChangeSource,
     EnableEvent,
     EndRescue,
+    KeepReadLock,
     KillSessions,
     Operation,
     PersistOptions,
@@ -48,6 +49,7 @@ from services.recovery.core.replicate_from import UNKNOWN_HOST, endpoint_for
 from services.recovery.execute.queries import (
     Credentials,
     applier_activity,
+    lock_keeper,
     read_semi_sync,
     read_server,
     read_settings,
@@ -155,6 +157,8 @@ class Work(Generic[CommandT_co]):
         match operation:
             case KillSessions():
                 end_application_sessions(self)
+            case KeepReadLock():
+                keep_read_lock(self)
             case EndRescue():
                 if self.rescue_channel() is not None:
                     self.send(StopReplica(channel=RESCUE_CHANNEL))
@@ -266,6 +270,29 @@ AnyWork = Work[Command]
 
 def end_application_sessions(work: AnyWork) -> int:
     return sum(work.session.kill(int(row["id"]), work.guard) for row in application_sessions(work))
+
+
+def keep_read_lock(work: AnyWork) -> bool:
+    """Send `KeepReadLock` unless it is in effect; return whether it is.
+
+    Without SUPER or a further connection it is not. A fence is then judged by the position of the server.
+    """
+    bound = work.limits.fence_statement
+    if not work.read().tx_read_only:
+        return False
+    if lock_keeper(work.session) is not None:
+        end_application_sessions(work)  # Any client may take the name of the keeper's lock.
+        if lock_keeper(work.session) is not None:
+            return True
+    work.session.take(work.guard)
+    with suppress(MysqlError), work.session.companion(work.settings.connection) as keeper:
+        keeper.leave(work.sql(KeepReadLock())[0], work.guard, bound)
+        for attempt, _ in enumerate(polls(bound)):
+            if lock_keeper(work.session) == keeper.connection_id:
+                return True
+            if attempt:  # New writes queue behind the request; a commit before it may wait for a replica.
+                end_application_sessions(work)
+    return False
 
 
 def application_sessions(work: AnyWork) -> list[Row]:

@@ -13,7 +13,8 @@ until the old primary replicates, so its position cannot change. If the session 
 After the switchover the old primary is an ordinary replica, on which administrators can write. A client that keeps
 writing to the old address would lose these changes. So if privileged clients other than root were connected to either
 primary, or any client's write waits for the lock, `tx_read_only` is set again after the applier has started, which
-keeps its initial value.
+keeps its initial value. If writes still wait for the lock after that, their client overrides `tx_read_only`. Then the
+lock is kept: the server receives and acknowledges, and applies nothing until an operator has moved that client.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from services.recovery.core.commands import (
     BlockResult,
     ErrantResult,
     FenceCommand,
+    FenceResult,
     PreflightResult,
     StepResult,
 )
@@ -46,8 +48,9 @@ from services.recovery.core.operations import (
     StartReplica,
 )
 from services.recovery.core.positions import by_position, channel_from, executed, missing
+from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.execute.applier import catch_up_by_position, reaches
-from services.recovery.execute.fence import fence, force_read_only, pending_fences
+from services.recovery.execute.fence import WATCH, fence, force_read_only, judged, pending_fences
 from services.recovery.execute.queries import (
     ReplicationAccount,
     changes_data,
@@ -69,6 +72,7 @@ from services.recovery.execute.steps import (
     catch_up,
     describe,
     end_application_sessions,
+    keep_read_lock,
 )
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, StatementFailed
@@ -171,13 +175,15 @@ def has_executed(replica: Instance, position: str) -> bool:
     return wanted is not None and applied is not None and not missing(wanted, applied)
 
 
-_WATCH: Final = timedelta(milliseconds=500)
-"""Enough for clients that reconnect immediately or after a short pause; applications use the new primary by then."""
 _WAITING: Final = (
     "SELECT DISTINCT CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM information_schema.processlist"
     " WHERE state IN ('Waiting for backup lock', 'Waiting for global read lock')"
-    " AND user NOT IN ('system user', SUBSTRING_INDEX(USER(), '@', 1)) ORDER BY client"
+    " AND command <> 'Killed' AND user NOT IN ('system user', SUBSTRING_INDEX(USER(), '@', 1)) ORDER BY client"
 )
+
+
+class StillWritten(StepFailed):
+    """A client writes to a server despite `tx_read_only`, so the server cannot be an ordinary replica."""
 
 
 def block_every_account(work: AnyWork) -> None:
@@ -213,11 +219,14 @@ def fence_former(work: Work[FenceCommand]) -> StepResult:
     if not work.command.urgent and not work.instance.stalled:
         _note_privileged_clients(work)
     result = fence(work)
-    state = result.reading
-    in_hurry = work.command.urgent or state is None or not state.replicating
-    if in_hurry or state is None or not work.session.dialect.mariadb:
+    if not isinstance(result, FenceResult) or result.reading is None or not work.session.dialect.mariadb:
         return result
-    return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
+    if work.command.urgent or not result.reading.replicating or work.instance.overrides_fence:
+        return judged(work, result)
+    try:
+        return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
+    except StillWritten as written:
+        return judged(work, replace(result, outcome=f"{result.outcome}; {written.error}", reading=work.read()))
 
 
 def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
@@ -240,7 +249,7 @@ def unblock(work: AnyWork, outcome: str) -> StepResult:
 def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
     """Release the lock on a server that becomes a replica, and keep out clients that still write to it.
 
-    Return an addition to the outcome.
+    Return an addition to the outcome, or raise `StillWritten`.
     """
     known = _known_privileged_clients(work)
     work.send(SetReadLock(True), work.limits.block_wait)
@@ -252,9 +261,18 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
         refused = failed
     if clients or refused:
         _lock_out(work)
+    overriding = _still_writing(work) if clients else ()
+    is_kept = bool(overriding) and keep_read_lock(work)
     work.send(SetReadLock(False), work.limits.fence_statement)  # A fence has at most 5 s for all of this.
     if refused:
         raise refused
+    if is_kept:
+        raise StillWritten(
+            f"{', '.join(overriding)} overrides tx_read_only, so the server stays locked and applies nothing:"
+            " point that client at the primary, then run `SET GLOBAL tx_read_only = OFF` there"
+        )
+    if overriding:
+        raise StillWritten(f"{', '.join(overriding)} still writes there: point that client at the primary")
     if not clients:
         return ""
     evidence = f"{clients[0]} could write here" if known else f"{', '.join(clients)} still writes here"
@@ -280,7 +298,7 @@ def _lock_out(work: AnyWork) -> None:
 
 
 def _still_writing(work: AnyWork) -> tuple[str, ...]:
-    for _ in polls(_WATCH):
+    for _ in polls(WATCH):
         waiting = work.session.query(_WAITING)[0]
         if waiting:
             return tuple(str(row["client"]) for row in waiting)
@@ -323,7 +341,10 @@ def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
             f" {limit.total_seconds():g} s: let it end, or kill it",
             reading=state,
         )
-    return work.done("is writable and has no long-running transaction", reading=state)
+    _note_privileged_clients(work)
+    warning = unbound_warning(state.key, work.session.privileged_clients)
+    outcome = "; ".join(filter(None, ("is writable and has no long-running transaction", warning)))
+    return work.done(outcome, reading=state)
 
 
 def block(work: AnyWork) -> StepResult:

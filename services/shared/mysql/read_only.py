@@ -13,6 +13,9 @@ one statement: in a test, 20 clients that reconnected at once could not write in
 So it is disabled before a server replicates or accepts writes; sessions that have started in the meantime are killed.
 For operators who start replication by hand, `init_slave` disables it: the applier executes that first. Parallel applier
 threads have already started by then, and succeed at the second start.
+
+A privileged session can override `tx_read_only`, and connection pools do so with `SET SESSION TRANSACTION READ WRITE`.
+Only the global read lock binds such a session: see `KEEP_READ_LOCK`.
 """
 
 from __future__ import annotations
@@ -78,12 +81,30 @@ _BEGIN: Final = "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094, 1095 BEGIN 
 
 _INIT_APPLIER: Final = "'SET GLOBAL tx_read_only = OFF, SESSION tx_read_only = OFF'"
 
+LOCK_KEEPER: Final = "IS_USED_LOCK('primacy.fence')"
+"""The connection ID of the session that runs `KEEP_READ_LOCK`, once it has the lock; NULL if there is none."""
+_IS_FENCED: Final = "@@GLOBAL.read_only AND @@GLOBAL.tx_read_only"
+KEEP_READ_LOCK: Final = (
+    "BEGIN NOT ATOMIC FLUSH TABLES WITH READ LOCK; IF GET_LOCK('primacy.fence', 1) THEN"  # noqa: S608
+    f" BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; WHILE {_IS_FENCED} DO"
+    " FOR found IN (SELECT id, user FROM information_schema.processlist WHERE state = 'Waiting for backup lock'"
+    " AND user <> SUBSTRING_INDEX(USER(), '@', 1)) DO"
+    " IF found.user = 'system user' THEN IF found.id > CONNECTION_ID() THEN KILL CONNECTION_ID(); END IF;"
+    f" ELSEIF {_IS_FENCED} THEN KILL found.id; END IF; END FOR;"
+    " DO SLEEP(0.2); END WHILE; END; END IF; KILL CONNECTION_ID(); END"
+)
+"""Holds the global read lock until `read_only` or `tx_read_only` is off, or an applier that was started later needs it.
+
+The server continues it without a client, so it outlasts a recovery, a change of the leader and a failure of all nodes.
+It kills the sessions that wait for the lock: they would use up all connections, and write when the lock ends.
+"""
+
 ADMIT: Final = (
     f"{_BEGIN} SET SESSION tx_read_only = OFF;"
     f" IF @@GLOBAL.tx_read_only OR @@GLOBAL.init_slave = {_INIT_APPLIER} THEN"
     " IF @@GLOBAL.tx_read_only THEN SET GLOBAL tx_read_only = OFF; END IF;"
     f" SET GLOBAL init_slave = IF(@@GLOBAL.init_slave = {_INIT_APPLIER}, '', @@GLOBAL.init_slave);"
-    f" {_END_SESSIONS}; END IF; END"
+    f" {_END_SESSIONS}; KILL COALESCE({LOCK_KEEPER}, 0); END IF; END"
 )
 """Allows writes again, including in this session; no effect if they are allowed."""
 

@@ -249,6 +249,11 @@ class Instance(Value, frozen=True):
         return self.writable or (self.reading.last_check_valid and self.read_only_write_time is not None)
 
     @property
+    def overrides_fence(self) -> bool:
+        """Whether its own position advances although both `read_only` and `tx_read_only` are on."""
+        return bool(self.tx_read_only) and self.read_only_write_time is not None
+
+    @property
     def leads(self) -> bool:
         """Whether it is writable as a primary: it has no source, or only its co-primary, and is in its group if any."""
         return self.writable and (self.co_primary or not self.sources) and not self.is_outside_group

@@ -9,12 +9,14 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
+import pymysql
 import pytest
+from pymysql.constants.COMMAND import COM_QUERY
 
 from services.recovery.core.commands import Command, FenceCommand, StepResult, VerifyCommand
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.operations import Operation, SetSemiSync, dialect_of, sql_of
+from services.recovery.core.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
 from services.recovery.core.plan.steps import block_step, fence_step, lock_out_step
 from services.recovery.core.policy import DEFAULT_POLICY
 from services.shared.registry.policy import LossRule
@@ -141,6 +143,40 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
             assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished.error
             await insert(r1, 2)
         assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, flavor: Flavor) -> None:
+    server = (fleet := await lab.deploy("p", flavor=flavor)).primary
+    world = await LabWorld.of(fleet)
+    promotion = step_on(known(world, server), StepKind.PROMOTE, [SetReadOnly(False)])
+    dumping = ["LOCK TABLES app.writes READ /*!32311 LOCAL */"]  # As mysqldump sends it.
+    sleeping = "SELECT 1 FROM information_schema.processlist WHERE STATE = 'User sleep'"
+    locks = (
+        ["BEGIN", "SELECT * FROM app.writes LOCK IN SHARE MODE"],
+        dumping,
+        ["LOCK TABLES app.writes READ LOCAL"],
+        ["LOCK TABLES app.writes READ"],
+        ["FLUSH TABLES app.writes FOR EXPORT"],
+    )
+    app = server.credentials.app
+    try:
+        with pymysql.connect(host=server.host, port=server.port, user=app.user, password=app.password) as reader:
+            reader.query("SELECT * FROM app.writes")
+            for row, statements in enumerate(locks):
+                await by_hand(world, server, SetReadOnly(True))
+                with server.connect() as dump:
+                    for statement in statements:
+                        dump.query(statement)
+                    if statements is dumping:
+                        dump._execute_command(COM_QUERY, "SELECT SLEEP(60) FROM app.writes")  # type: ignore[attr-defined]
+                        await eventually(partial(server.query, sleeping), within=10)
+                    assert (await run_on_primary(world, promotion)).done
+                    limits = "SET lock_wait_timeout = 2, innodb_lock_wait_timeout = 2"
+                    await server.execute(limits, f"INSERT INTO app.writes (id) VALUES ({row})")
+            reader.query("SELECT 'a transaction that locks nothing is kept'")
+    finally:
+        world.executor.stop()
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

@@ -16,7 +16,7 @@ from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import replicate
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
-from tests.support.recovery.writers import writers
+from tests.support.recovery.writers import ends_with, overriding_writer, tries_again, writers
 
 
 async def commits_wait(instance: LabInstance) -> bool:
@@ -138,6 +138,32 @@ async def test_rejoin_keeps_out_privileged_clients_that_still_try_to_write() -> 
             assert not any(application.count for application in applications)
         finally:
             world.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_fence_binds_a_client_that_overrides_tx_read_only(lab: Lab) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    application = await overriding_writer(p)
+    await fleet.caught_up()
+    await r1.execute("STOP SLAVE", "RESET SLAVE ALL", "SET GLOBAL read_only = 0")
+    world = await LabWorld.of(fleet)
+    try:
+        with application:
+            await eventually(lambda: application.count, within=10)
+            finished = await world.execute(former(p, r1))
+            assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+            await tries_again(application)
+            assert finished.loss is not None
+            assert await ends_with(p, finished.loss.gtid_set), "it outlasts recovery's session"
+
+            # Without SUPER nothing binds the client.
+            await p.execute("SET GLOBAL tx_read_only = 0")
+            await p.execute("REVOKE SUPER ON *.* FROM primacy@'%'")
+            finished = await world.execute(former(p, r1))
+            assert finished.state is RecoveryState.FAILED, told(finished)
+            assert "clients still write" in finished.error
+    finally:
+        world.executor.stop()
 
 
 async def has(instance: LabInstance, numbers: list[int]) -> bool:

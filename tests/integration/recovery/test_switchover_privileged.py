@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 import pymysql
 import pytest
 
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import Terms
-from services.recovery.core.model.step import RecoveryState, StepKind
+from services.recovery.core.model.recovery import Recovery, Terms
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.shared.runtime.clock import utc_now
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
-from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
-from tests.support.recovery.writers import acknowledged, writers
+from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
+from tests.support.recovery.writers import acknowledged, ends_with, overriding_writer, tries_again, writers
 
 
 async def has_all(instance: LabInstance, wanted: set[int]) -> bool:
@@ -64,6 +66,55 @@ async def test_privileged_application_that_reconnects_late_cannot_write_to_the_o
             await asyncio.to_thread(connection.query, "INSERT INTO app.writes (id) VALUES (1)")
         await insert(r1, 2)
         await eventually(partial(has_all, p, {2}), within=10)
+    finally:
+        world.executor.stop()
+
+
+def step_text(recovery: Recovery, kind: StepKind, server: LabInstance) -> str:
+    step = recovery.last_step(kind, key_of(server))
+    assert step is not None
+    return step.error or step.outcome
+
+
+@pytest.mark.mariadb
+async def test_client_that_overrides_tx_read_only_loses_nothing_in_a_switchover(lab: Lab) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    application = await overriding_writer(p)
+    world = await LabWorld.of(fleet)
+    try:
+        with application:
+            await eventually(lambda: application.count, within=10)
+            finished = await world.switch_over(Terms(key_of(r1)))
+            await tries_again(application)
+        assert await has_all(r1, acknowledged([application]))
+        assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, told(finished)
+        assert "read_only does not apply to app@127.0.0.1" in step_text(finished, StepKind.PREFLIGHT, p)
+        assert "app@127.0.0.1 overrides tx_read_only" in step_text(finished, StepKind.REPOINT, p)
+
+        await insert(r1, 1)
+        await p.execute("SET GLOBAL tx_read_only = OFF")
+        await eventually(partial(has_all, p, {1}), within=10)
+    finally:
+        world.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_old_primary_that_a_client_writes_to_after_a_switchover_is_locked(lab: Lab) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    application = await overriding_writer(p)
+    world = await LabWorld.of(fleet)
+    try:
+        assert (await world.switch_over(Terms(key_of(r1)))).state is RecoveryState.SUCCEEDED
+        with application:
+            await eventually(lambda: application.count, within=10)
+            await world.look()
+            world.know(p, read_only_write_time=utc_now())
+            fence = replace(new_recovery(key_of(p), 7, RecoveryKind.FORMER_PRIMARY), successor=key_of(r1))
+            finished = await world.execute(fence)
+            await tries_again(application)
+        assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+        assert finished.loss is not None
+        assert await ends_with(p, finished.loss.gtid_set)
     finally:
         world.executor.stop()
 

@@ -106,6 +106,8 @@ class Channel:
         if applier and self.sql_state is ThreadState.OFF:
             self.sql_state, self.sql_errno = ThreadState.ON, 0
             server.variables.tx_read_only &= not server.variables.applier_admits
+            if server.lock_keeper is not None:
+                server.lock_keeper.kill()
             self._applier = server.spawn(self._apply())
 
     async def stop(self, *, receiver: bool, applier: bool) -> None:

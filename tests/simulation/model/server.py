@@ -226,6 +226,32 @@ class Server:
         """Return the sessions that hold a lock, or any lock."""
         return [session for session in self.sessions if session.lock is not None and lock in (None, session.lock)]
 
+    @property
+    def lock_keeper(self) -> Session | None:
+        """The session of `KeepReadLock`, which has no client."""
+        return next((session for session in self.sessions if not session.client), None)
+
+    def keep_read_lock(self) -> None:
+        """Hold the global read lock while `read_only` and `tx_read_only` are on, and kill the writes that wait."""
+
+        def is_fenced() -> bool:
+            return keeper.is_open and self.variables.read_only and self.variables.tx_read_only
+
+        def writers() -> list[Session]:
+            return [session for session in self.sessions if session.is_open and session.waiting is not None]
+
+        async def keep() -> None:
+            while is_fenced():
+                await self.world.until(lambda: not is_fenced() or (self.runs and writers()))
+                for writer in writers() if is_fenced() else ():
+                    writer.kill()
+            keeper.close()
+
+        if self.lock_keeper is None:
+            keeper = Session(self, "", Account.PRIMACY, read_only=True, lock=Lock.GLOBAL_READ)
+            self.sessions.append(keeper)
+            self.spawn(keep())
+
     def admits(self, account: Account) -> bool:
         """Return whether the variables let a new session of an account write."""
         variables = self.variables
@@ -257,15 +283,18 @@ class Server:
         """Insert a row, or log a statement that changes nothing; raise `MysqlError` unless the client sees success."""
         world = self.world
         try:
+            if row is not None and session.read_only:
+                raise StatementFailed(str(self.key), _READ_ONLY, "Cannot execute statement in a READ ONLY transaction")
             while session.is_open and (self.blocker_count or self._is_locked_for(session)):
                 is_shown = self.blocker_count or self.holders(Lock.GLOBAL_READ)
                 session.waiting = WaitCause.LOCK if is_shown else WaitCause.UNKNOWN, world.now_s
+                world.changed()
                 await world.until(
                     lambda: not session.is_open or not (self.blocker_count or self._is_locked_for(session))
                 )
             variables = self.variables
             is_bound = variables.super_read_only or (variables.read_only and session.account is Account.APPLICATION)
-            if row is not None and (is_bound or session.read_only):
+            if row is not None and is_bound:
                 raise StatementFailed(str(self.key), _READ_ONLY, "The server is running with --read-only")
             if row in self.data.rows:
                 raise StatementFailed(str(self.key), _DUPLICATE_KEY, "Duplicate entry")

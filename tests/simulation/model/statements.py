@@ -40,6 +40,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
         case op.SetReadLock(held=held):
             session.lock = Lock.GLOBAL_READ if held else None
             await server.world.until(lambda: not (held and server.commit_count and session.is_open))
+        case op.KeepReadLock():
+            server.keep_read_lock()
         case op.SetSemiSync():
             was_enabled, did_wait = variables.source_enabled, variables.waits_without_replicas
             for name, value in operation.variables(server.release.dialect).items():

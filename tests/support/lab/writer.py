@@ -69,6 +69,7 @@ class Writer:
         pause_s: float = _PAUSE_S,
         route: Callable[[], str | None] | None = None,
         account: Account | None = None,
+        on_connect: str | None = None,
     ) -> None:
         """Write to whichever of `instances` accepts.
 
@@ -82,10 +83,12 @@ class Writer:
             route: Returns the endpoint to write to, as an application that follows a directory has it; None = there is
                 none. By default the writer searches.
             account: Whose sessions write, by default `app`, which stops at `read_only`.
+            on_connect: A statement with which each connection begins, as those of a pool do.
         """
         assert instances, "a writer needs somebody to write to"
         self._targets = [
-            _Target(_arguments(each, account, connect_timeout_s, answer_timeout_s), name) for each in instances
+            _Target(_arguments(each, account, connect_timeout_s, answer_timeout_s) | {"init_command": on_connect}, name)
+            for each in instances
         ]
         self._ids = itertools.count(first_id)
         self._pause_s = pause_s

@@ -69,6 +69,9 @@ class FakeExecutor:
         self.commands.append(command.step.kind)
         return self.fleet.execute(command)
 
+    async def privileged_clients(self, instance: Instance) -> tuple[str, ...]:
+        return ()
+
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Return nothing."""
         return ServerDetails()

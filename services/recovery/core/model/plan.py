@@ -175,6 +175,7 @@ class Plan:
     refusal_reason: str = ""
     interim: InstanceKey | None = None
     expected_outage: timedelta | None = None
+    warning: str = ""
 
     @property
     def drained(self) -> InstanceKey | None:

@@ -7,7 +7,7 @@ their assumptions.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -295,6 +295,16 @@ def actual_loss(recovery: Recovery, fence: FenceResult, primary: Instance | None
     return Loss(state, str(only_there), proof, acknowledged=acknowledged), extra
 
 
+def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
+    """Return what a switchover cannot promise while privileged clients use a MariaDB primary; empty without any."""
+    if not clients:
+        return ""
+    return (
+        f"read_only does not apply to {', '.join(sorted(clients))}: if such a client keeps using {primary}"
+        " and overrides tx_read_only, its writes may be lost; revoke READ_ONLY ADMIN (before 10.11: SUPER) from it"
+    )
+
+
 def corrected(expected: Loss | None, actual: Loss) -> Loss:
     """Return the loss of a failover after its old primary was compared; what was known to be lost stays lost."""
     if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
@@ -308,7 +318,7 @@ def corrected(expected: Loss | None, actual: Loss) -> Loss:
 
 
 def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Recovery:
-    """Return a failover with the loss that the first later comparison of its old primary has found.
+    """Return a failover or a switchover with the loss that the first later comparison of its old primary has found.
 
     A closed record cannot be changed. A comparison that finds no acknowledged transaction corrects nothing: the server
     may have lost some in its crash.
