@@ -116,6 +116,11 @@ class Checker:
         cluster.rightful = server
         cluster.owed &= server.data.rows
 
+    def on_loss_accepted(self) -> None:
+        """Record that an operator has given up what the primaries lack."""
+        for cluster in self.clusters:
+            cluster.owed &= cluster.rightful.data.rows
+
     # Changes by primacy.
 
     def before_operation(self, session: Session, operation: op.Operation, recovery: Recovery | None) -> None:

@@ -184,6 +184,8 @@ async def _follow_remedies(fleet: Fleet) -> None:
         for line in commands:
             fleet.checker.on_fault()
             is_accepted = await primacy.run(line)
+            if is_accepted and line.startswith("acknowledge --rewind"):  # Its remedy says that this accepts the loss.
+                fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
     if not _is_whole(fleet):
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")

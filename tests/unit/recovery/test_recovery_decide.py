@@ -194,7 +194,9 @@ def test_primary_without_its_recorded_position_waits_for_a_silent_replica() -> N
     record = replace(record, members=tuple(replace(member, position=gtids(100)) for member in record.members))
     emptied = replace(READ_ONLY, executed_gtid_set="", **RESTARTED)
     decision = decided(emptied, replace(A, reading=UNREADABLE), record=record)
-    assert (decision.procedure, decision.waits[0].row) == (None, Row.RESTARTED)
+    assert (decision.procedure, decision.waits[0].row) == (None, Row.LOST_DATA)
+    writable = decided(replace(emptied, read_only=False), replace(A, reading=UNREADABLE), record=record)
+    assert (started(writable), writable.notes) == ((Row.LOST_DATA, FENCE, "p"), [])
 
 
 def test_rebuild_needs_the_policy() -> None:

@@ -80,7 +80,8 @@ def _note_members(members: Members, primary: Server) -> None:
             members.note(Row.CLAIM_ENDED, server, role=Role.DEPOSED)
 
     is_confirmed = primary.reading is not None and primary.reading.writable and not members.with_role(Role.CLAIMED)
-    if is_confirmed and not primary.is_recorded_process and members.has_kept_everything(primary):
+    is_reset = primary.reading is not None and primary.reading.rewind is not None and members.lacks_position(primary)
+    if is_confirmed and (is_reset or not primary.is_recorded_process) and members.has_kept_everything(primary):
         members.note(Row.RESTARTED, primary, process=primary.process, position=primary.position)
 
 
@@ -152,8 +153,7 @@ def _calls(members: Members) -> Iterator[Action | Wait]:
     elif primary.reading is not None and (lost := members.lost_in_restart(primary)):
         yield _replace(members, Row.LOST_DATA, primary.reading, f"it has lost transactions in a restart: {lost}")
     else:
-        if primary.has_restarted and primary.is_read_only:
-            yield _reopen(members, primary)
+        yield from _restart(members, primary)
         yield from _findings(members)
     if primary.leads and not claimed:
         yield from _returns(members, primary)
@@ -212,11 +212,15 @@ def _replace(members: Members, row: Row, server: Instance, reason: str) -> Actio
     return members.action(row, kind, server.key, reason)
 
 
-def _reopen(members: Members, primary: Server) -> Action | Wait:
-    """Row 12: a restart never changes a role."""
-    if holders := members.silent_holders(primary):
-        return members.wait(Row.RESTARTED, primary.key, *remedies.of_silent_holders(primary, holders))
-    return members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+def _restart(members: Members, primary: Server) -> Iterator[Action | Wait]:
+    """Rows 11 and 12: a restart never changes a role, but a silent replica may have what the primary has lost."""
+    holders = members.silent_holders(primary)
+    if holders and primary.takes_writes:
+        yield members.action(Row.LOST_DATA, RecoveryKind.FORMER_PRIMARY, primary.key, "it has lost transactions")
+    elif holders:
+        yield members.wait(Row.LOST_DATA, primary.key, *remedies.of_silent_holders(primary, holders))
+    elif primary.has_restarted and primary.is_read_only:
+        yield members.action(Row.RESTARTED, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
 
 
 def _findings(members: Members) -> Iterator[Action]:

@@ -46,7 +46,7 @@ _CODES: Final = {
 }
 _CODES_OF_WAITS: Final = {
     Row.TWO_WRITERS: "SeveralPrimaries",
-    Row.RESTARTED: _CODES[RecoveryKind.RESTARTED_PRIMARY],
+    Row.LOST_DATA: _CODES[RecoveryKind.RESTARTED_PRIMARY],
     Row.REBUILD: _CODES[RecoveryKind.REBUILD],
 }
 
@@ -373,17 +373,21 @@ class Members:
         if not primary.has_restarted:
             return True
         others = [server.reading for server in self.responding() if server.reading is not None]
-        if not self.are_read_since_restart(primary):
+        if not self.are_read_since_restart(primary) or self.silent_holders(primary):
             return False
         behind = abandoned(self.state.situation(primary.key), reading)
         is_in_doubt = any(other.key in behind and not _receives(other, primary.key) for other in others)
         return not is_in_doubt and not self.lost_in_restart(primary)
 
-    def silent_holders(self, primary: Server) -> list[Server]:
-        """Return the replicas that do not respond, if a restarted primary lacks what the record says it had."""
+    def lacks_position(self, primary: Server) -> bool:
+        """Return whether the primary lacks transactions that the record says it had."""
         reading = primary.reading
         had = _parsed(reading, primary.member.position) if reading is not None else None
-        if reading is None or had is None or not without(had, executed(reading)):
+        return reading is not None and had is not None and bool(without(had, executed(reading)))
+
+    def silent_holders(self, primary: Server) -> list[Server]:
+        """Return the replicas that do not respond, if the primary has lost recorded transactions in a restart."""
+        if not primary.has_restarted or not self.lacks_position(primary):
             return []
         return [server for server in self.with_role(Role.REPLICA, Role.LEFT) if server.is_silent]
 

@@ -55,7 +55,7 @@ def of_silent_holders(primary: Server, holders: Sequence[Server]) -> tuple[str, 
     names = ", ".join(str(server.key) for server in holders)
     return (
         f"{primary.key} has restarted without transactions that it had, and {names} may have them",
-        f"start {names}; or `primacy read-only {primary.key} off` gives them up",
+        f"start {names}; or `primacy forget {holders[0].key}` gives up what only that server has",
     )
 
 
