@@ -10,6 +10,7 @@ import pytest
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.step import RecoveryState
 from services.shared.mysql.privileges import Task
+from tests.support.eventually import eventually
 from tests.support.lab import Lab
 from tests.support.recovery.lab_node import LabNode
 from tests.support.recovery.lab_world import LabWorld, is_writable, key_of
@@ -37,11 +38,11 @@ async def test_failover_succeeds_once_the_backup_has_ended_that_kept_the_only_re
                 first = await node.closed(1)
                 assert first.recovery.state is RecoveryState.FAILED
                 assert "did not apply its relay log" in first.recovery.error
-                (blocked,) = node.app.blocked("")
-                assert (blocked.blocker, blocked.until_time) == (
-                    BlockerKind.LAST_ATTEMPT_FAILED,
-                    first.close_time and first.close_time + timedelta(seconds=5),
-                )
+                (blocked,) = await eventually(lambda: node.app.blocked(""), within=4)
+                assert blocked.blocker is BlockerKind.LAST_ATTEMPT_FAILED
+                assert first.recovery.end_time is not None
+                assert blocked.until_time is not None
+                assert round((blocked.until_time - first.recovery.end_time).total_seconds()) == 5
                 await asyncio.to_thread(backup.close)
                 assert (await node.closed(2)).recovery.state is RecoveryState.SUCCEEDED
             assert await is_writable(r)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -72,6 +73,13 @@ class Beside:
             for part in (self.app.run(), self.holder.run(), self.stops.run(), self.feeds.run()):
                 tasks.create_task(part)
 
+    def probe(self) -> None:
+        """Let discovery find once more that the primary does not respond."""
+        failed = self.node_state.snapshot.instances[P]
+        probed = replace(failed, reading=replace(failed.reading, last_checked_time=datetime.now(UTC)))
+        self.node_state.change_topology(2, [probed], (), (), ())
+        self.app.consider()
+
     async def switch(self, value: str) -> None:
         """Set whether anything is recovered automatically."""
         request = registry_pb2.SetSettingRequest(
@@ -106,6 +114,8 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     assert "ada (night shift)" in told.reason
     assert beside.node_state.records == {}
     await beside.switch("on")
+    await eventually(lambda: beside.node_state.registry.recoveries_off is None, within=10)
+    beside.probe()
     closed = await eventually(lambda: [each for each in beside.node_state.records.values() if not each.open], within=20)
     assert closed[0].recovery.state is RecoveryState.SUCCEEDED
     assert closed[0].recovery.failed == P
@@ -119,6 +129,9 @@ async def test_switch_is_a_blocker_and_lifting_it_lets_the_recovery_begin(beside
     assert [(each.step, each.statement, each.outcome_known) for each in noted] == [(2, "STOP REPLICA", False)]
 
     # The promotion keeps the next one back until somebody has taken note of it.
+    successor = closed[0].recovery.successor
+    assert successor is not None
+    beside.node_state.change_findings((replace(FINDING, instance=successor),), (), first=True)
     assert blocked() == [BlockerKind.ANTI_FLAPPING]
     assert "flapping" in closed_gates()
     await beside.switch("off")  # Or it would begin in the moment in which that is taken note of.

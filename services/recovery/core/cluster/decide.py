@@ -55,7 +55,9 @@ def _new_primary(members: Members) -> Instance | None:
     server = members.by_uuid(writer.server_uuid)
     if server is None or server.reading is None or primary.is_outdated:
         return None
-    is_watched = state.policy.mode is not Mode.ACT and server.role not in REPLACED and members.is_deserted(primary)
+    is_watched = (
+        state.policy.mode is not Mode.ACT and server.role not in REPLACED and members.is_deserted(primary, server)
+    )
     if is_watched or server.is_in_group_of(primary):
         members.rows.add(Row.HANDS_OFF)
         return writer
@@ -202,8 +204,12 @@ def _claims(members: Members, primary: Server, claimed: list[Server]) -> Iterato
     elif successor.reading is not None and members.takes_no_writes(primary):
         reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
         adoption = members.action(Row.ADOPT, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
-        failure = members.failure_of(primary)
-        yield adoption if failure is None else replace(adoption, finding=failure, is_reported=True)
+        if (failure := members.failure_of(primary)) is not None:
+            yield replace(adoption, finding=failure, is_reported=True)
+        elif primary.instance is None or primary.reading is not None or members.is_deserted(primary, successor):
+            yield adoption
+        else:  # Its replicas are witnesses, so analysis and the other nodes must confirm the failure.
+            yield members.wait(Row.TWO_WRITERS, primary.key, *remedies.of_unconfirmed_failure(primary, successor))
 
 
 def _replace(members: Members, row: Row, server: Instance, reason: str) -> Action:

@@ -330,11 +330,12 @@ class Members:
         probe_times = [replica.reading.last_checked_time for replica in replicas]
         return start_time is None or all(time is not None and time > start_time for time in probe_times)
 
-    def is_deserted(self, primary: Server) -> bool:
-        """Return whether the primary has become a replica, or no member that responds has it as source."""
+    def is_deserted(self, primary: Server, successor: Server) -> bool:
+        """Return whether the primary has become a replica, or no server that responds but one has it as source."""
         if primary.reading is not None and primary.reading.sources:
             return True
-        return not any(replica.reading.last_check_valid for replica in self.state.snapshot.direct_replicas(primary.key))
+        replicas = self.state.snapshot.direct_replicas(primary.key)
+        return not any(replica.reading.last_check_valid and replica.key != successor.key for replica in replicas)
 
     def lost_in_restart(self, primary: Server) -> str:
         """Return which transactions a restarted primary has lost and a member still has; empty if none are known."""

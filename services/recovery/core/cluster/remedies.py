@@ -51,6 +51,13 @@ def of_doubtful_claims(primary: Server, claimed: Sequence[Server]) -> tuple[str,
     return f"{first} may have been promoted, and does not respond", f"start it; or {without_it}"
 
 
+def of_unconfirmed_failure(primary: Server, claimed: Server) -> tuple[str, str]:
+    return (
+        f"{claimed.key} was promoted by hand, but the failure of {primary.key} is not confirmed",
+        f"wait; or `primacy adopt {claimed.key} --accept-loss` gives up what only {primary.key} has",
+    )
+
+
 def of_silent_holders(primary: Server, holders: Sequence[Server]) -> tuple[str, str]:
     names = ", ".join(str(server.key) for server in holders)
     return (
