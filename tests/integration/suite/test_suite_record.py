@@ -22,7 +22,6 @@ from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 FLAVORS = pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
-SETTINGS = {"PRIMACY_DISCOVERY_POLL": "1s", "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s"}
 
 
 class Operator:
@@ -52,8 +51,22 @@ class Operator:
         await eventually(has_roles, within=60, message=lambda: f"{seen} != {expected}\n{self._suite.logs()}")
 
 
+def suite_of(fleet: Fleet, directory: Path) -> Suite:
+    """Return one node that has every server as a seed, and knows the replication account."""
+    account = fleet.credentials.replication
+    settings = {
+        "PRIMACY_DISCOVERY_POLL": "1s",
+        "PRIMACY_DISCOVERY_DEAD_POLL_MAX": "1s",
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(directory)),
+    }
+    return Suite(fleet, directory / "suite", nodes=1, seeds=fleet.endpoints, settings=settings)
+
+
 async def named_shop(suite: Suite, fleet: Fleet) -> Operator:
     operator = Operator(suite, fleet)
+    await fleet["p"].execute("CREATE DATABASE shop")
+    await fleet.caught_up()
     await suite.settled(fleet)
     await operator.run("name set {p} shop")
     await operator.await_roles("{p}", {server.name: "replica" for server in fleet} | {"p": "primary"})
@@ -72,7 +85,7 @@ async def is_read_only(server: LabInstance) -> bool:
 @FLAVORS
 async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await operator.run("pause shop --reason upgrade")
         assert "paused by" in await operator.run("members shop")
@@ -96,7 +109,7 @@ async def test_resume_records_what_was_done_by_hand_during_a_pause(lab: Lab, tmp
 @FLAVORS
 async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await promote_by_hand(fleet["a"])
         await fleet["b"].execute("STOP REPLICA")
@@ -114,7 +127,7 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
 
 async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a(c) b")
-    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         assert "has the source" in await operator.run("split {a} --name archive", code=1)
         await promote_by_hand(fleet["a"])
@@ -141,8 +154,7 @@ async def test_split_keeps_both_branches_also_after_a_restart(lab: Lab, tmp_path
 
 async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b c", semi_sync=True)
-    seeds = [server.endpoint for server in fleet]
-    async with Suite(fleet, tmp_path, nodes=1, seeds=seeds, settings=SETTINGS) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await suite.set_policy(durability=Durability.STRICT)
         assert "still replicates from" in await operator.run("forget {c}", code=1)
@@ -165,7 +177,7 @@ async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab,
 @FLAVORS
 async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
-    async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:
+    async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         await operator.run("partner set {a}")
         await replicate(fleet["p"], fleet["a"])
