@@ -72,6 +72,7 @@ nav:
   - Concepts:
       - concepts/architecture.md
       - concepts/safety.md
+      - concepts/choice.md
       - concepts/hostile-servers.md
       - concepts/health.md
       - concepts/analysis.md

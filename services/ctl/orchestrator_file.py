@@ -207,13 +207,13 @@ def _discovery(source: _Source) -> dict[str, object]:
     seeds: list[str] = source.take("DiscoverySeeds", list) or []
     method = (source.take("HostnameResolveMethod", str) or "").lower()
     older, newer = source.take_query("SlaveLagQuery"), source.take_query("ReplicationLagQuery")
-    columns = [f"({query}) AS {name}" for key, name in _LABEL_QUERIES.items() if (query := source.take_query(key))]
+    labels = [f"SELECT ({sql}) AS {name}" for key, name in _LABEL_QUERIES.items() if (sql := source.take_query(key))]
     return values | {
         "seeds": [seed if ":" in seed else f"{seed}:{port}" for seed in seeds],
         "poll": source.take_duration("InstancePollSeconds"),
         "name_method": method if method in ("cname", "ip") else None,
         "lag_query": newer or older,
-        "labels_query": f"SELECT {', '.join(columns)}" if columns else None,
+        "labels_query": "; ".join(labels) or None,
         "host_pattern": "".join(_lookaheads(source)),
     }
 

@@ -14,7 +14,7 @@ import grpc
 from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.app import DiscoveryApp, HistoryQueries
-from services.discovery.core.classification import LABELS, LAG, Classifiers
+from services.discovery.core.classification import LAG, Classifiers, label_queries
 from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import Remembered
 from services.discovery.core.naming import Naming
@@ -84,7 +84,7 @@ class DiscoveryService:
 
 def classifiers(settings: DiscoverySettings) -> Classifiers:
     """Return the queries and patterns that classify instances."""
-    queries = {LABELS: settings.labels_query, LAG: settings.lag_query}
+    queries = {**label_queries(settings.labels_query), LAG: settings.lag_query}
     return Classifiers({name: query for name, query in queries.items() if query}, re.compile(settings.host_pattern))
 
 

@@ -53,6 +53,10 @@ def _check_query(text: str) -> str:
     return query
 
 
+def _check_queries(text: str) -> str:
+    return "; ".join(filter(None, (_check_query(query).strip() for query in text.split(";"))))
+
+
 def _check_table(text: str) -> str:
     if text and not re.fullmatch(r"[A-Za-z0-9_$]+\.[A-Za-z0-9_$]+", text):
         raise ValueError("must be schema.table, of letters, digits, _ and $")
@@ -62,6 +66,7 @@ def _check_table(text: str) -> str:
 Pattern = Annotated[str, AfterValidator(_check_pattern)]
 HostPattern = Annotated[Pattern, AfterValidator(_check_groups)]
 Query = Annotated[str, AfterValidator(_check_query)]
+Queries = Annotated[str, AfterValidator(_check_queries)]
 Table = Annotated[str, AfterValidator(_check_table)]
 
 
@@ -92,10 +97,10 @@ class DiscoverySettings(MysqlAccess):
     write_probe_table: Table = ""
     """`schema.table` with the columns `id INT PRIMARY KEY` and `written TIMESTAMP(6)`. After each probe of a writable
     primary, row 1 of this table is written. Empty: there are no write probes."""
-    labels_query: Query = ""
+    labels_query: Queries = ""
     """Query that runs on each server once a minute, and returns one row with any of the columns `data_center`,
     `region`, `environment`, `instance_alias`, `cluster_alias`, `cluster_domain`, `promotion_rule` and
-    `semi_sync_priority`."""
+    `semi_sync_priority`. Several queries, separated by `;`, fail independently of each other."""
     host_pattern: HostPattern = ""
     """Regular expression for the host name of a server, with any of the named groups `data_center`, `region`,
     `environment` and `cluster_alias`: `^db\\d+\\.(?P<data_center>\\w+)`. `labels_query` takes precedence."""

@@ -277,7 +277,7 @@ class HealthMonitor:
         reserve_s = _CPU_BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
         if self._budget_s > reserve_s and not self._state.is_failing_over(self._now()):
             start_s = thread_cpu_s()
-            dry_run = self._rehearse(cluster_id, primary)
+            dry_run = self._rehearse(cluster_id, primary, last.dry_run if last and last.version == version else None)
             summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
             self._budget_s -= thread_cpu_s() - start_s
             self._waiting.pop(cluster_id, None)
@@ -288,10 +288,10 @@ class HealthMonitor:
         self._waiting[cluster_id] = None
         return replace(last, summary=None) if last and last.dry_run.refusal else None
 
-    def _rehearse(self, cluster_id: str, primary: Instance) -> DryRun:
+    def _rehearse(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
         try:
             situation = self._app.node.situation(primary.key, automatic=True)
-            return readiness.rehearse(situation, self._app.side_effects(cluster_id, primary.key))
+            return readiness.rehearse(situation, self._app.side_effects(cluster_id, primary.key), earlier)
         except Exception as error:  # The data of one cluster must not end the verdict on the others.
             log.exception("recovery.not_rehearsed", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"

@@ -19,7 +19,7 @@ TABLES: Final = {
     "recoveries": [kind.value for kind in RecoveryKind],
     "steps": [kind.value for kind in StepKind],
     "waivers": [waiver.name.lower() for waiver in Waiver],
-    "claims": ["failover", "proven_none", "bounded", "unknown", "remedy"],
+    "claims": ["failover", "promise", "proven_none", "bounded", "unknown", "remedy"],
 }
 """What can be reached, by table."""
 

@@ -55,6 +55,7 @@ class Fleet:
         # The heartbeats of the profile `lan` cost a third of a round's time, so few rounds have it.
         profile = "lan" if scenario.seed % 10 == 0 and scenario.wan_delay_s < 0.01 else "wan"
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
+        self.installation.labels_query = scenario.labels_query
         self.nodes = self.checker.nodes = [Node(self.installation, site) for site in SITES]
         self.workstation = Workstation(self.installation, self.nodes)
         for name, members in specs.items():

@@ -35,6 +35,7 @@ from services.shared.runtime.settings import ServiceSettings
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import ReadingGap
 from tests.simulation.executor import ModelExecutor
 from tests.simulation.member import Member, new_store
 from tests.simulation.model.world import World
@@ -68,6 +69,7 @@ class Installation:
     on_applied: Callable[[Machine], None]
     listeners: dict[str, Process] = field(default_factory=dict)
     members: dict[int, Member] = field(default_factory=dict)
+    labels_query: str = ""
 
     def process_on(self, host: str) -> Process:
         return Process(self.world, self.listeners, host)
@@ -133,16 +135,16 @@ class Node:
         await member.run(self._installation.on_applied)
 
     async def _run_discovery(self, process: Process) -> None:
-        settings = _settings(
-            DiscoverySettings, self.site, seeds=self._installation.seeds, host_pattern=r"\.(?P<data_center>dc\d)$"
-        )
+        seeds, query = self._installation.seeds, self._installation.labels_query
+        pattern = "" if query else r"\.(?P<data_center>dc\d)$"
+        settings = _settings(DiscoverySettings, self.site, seeds=seeds, host_pattern=pattern, labels_query=query)
         unused: Any = _Unused()
         ports = discovery.DiscoveryPorts(
             open_channel=process.open_channel,
             set_serving=_ignore,
             clock=process,
             open_prober=lambda on_signal: ModelProber(self._world, self.host, on_signal),
-            queries=unused,
+            queries=_Labels(self._world),
             writes=unused,
             inspections=unused,
             resolver=unused,
@@ -236,8 +238,27 @@ class _DiscoveryStore:
         self._aliases[cluster_id] = alias
 
 
+class _Labels:
+    """Discovery's `QueryRunner`. A query returns the site, unless it names the column `missing`."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+        row = {"data_center": self._world.sites[key.host]}
+        failed = [name for name, sql in queries.items() if "missing" in sql]
+        gaps = tuple(ReadingGap(name, 1054, "unknown column") for name in failed)
+        return Answers({name: [row] for name in queries if name not in failed}, gaps)
+
+    def forget(self, key: InstanceKey) -> None:
+        """Do nothing."""
+
+    async def close(self) -> None:
+        """Do nothing."""
+
+
 class _Unused:
-    """Discovery's `QueryRunner` and `Resolver`: no query is configured, and every host has one name."""
+    """Discovery's other `QueryRunner`s and its `Resolver`: they get no query, and every host has one name."""
 
     async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
         return Answers({})

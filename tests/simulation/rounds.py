@@ -6,8 +6,9 @@ import asyncio
 import hashlib
 import logging
 import random
+import re
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass
@@ -20,10 +21,12 @@ from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation
 from tests.simulation.coverage import Coverage
 from tests.simulation.fleet import Fleet
+from tests.simulation.model.differences import RELEASES
 from tests.simulation.model.loop import OWNER, START_S, run_virtually
 from tests.simulation.model.world import World
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.processes import Process
+from tests.simulation.promises import kill_any_server
 from tests.simulation.scenario import Scenario
 from tests.simulation.workstation import alternatives
 
@@ -35,6 +38,9 @@ _REOPEN_S: Final = 20.0
 _MOST_REMEDIES: Final = 10
 _NO_OUTPUT: Final = logging.NullHandler()
 _PLAIN: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message"}
+_UPGRADE: Final = re.compile(r"upgrade (\S+) to version")
+
+Script = Callable[[Fleet], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +69,14 @@ class Outcome:
         return "\n".join(lines)
 
 
-def play(scenario: Scenario, *, verbose: bool = False) -> Outcome:
-    """Return the outcome of a scenario; `verbose` adds the logs of the services to its timeline."""
+def play(scenario: Scenario, *, verbose: bool = False, script: Script | None = None) -> Outcome:
+    """Return the outcome of a scenario; `verbose` adds the logs of the services to its timeline.
+
+    Args:
+        script: Runs on the started fleet in place of the faults and the remedies. If it raises, that is a crash.
+    """
     logging.getLogger("services").addHandler(_NO_OUTPUT)  # For what processes log while they are cancelled.
-    return run_virtually(_play(scenario, verbose))
+    return run_virtually(_play(scenario, verbose, script or _run_phases))
 
 
 def shrink(outcome: Outcome, violation: Violation) -> Outcome:
@@ -77,12 +87,12 @@ def shrink(outcome: Outcome, violation: Violation) -> Outcome:
     return outcome
 
 
-async def _play(scenario: Scenario, verbose: bool) -> Outcome:
+async def _play(scenario: Scenario, verbose: bool, script: Script) -> Outcome:
     fleet = Fleet(scenario)
     world, checker = fleet.world, fleet.checker
     SYSTEM.set(Process(world, {}, "world"))  # Code that runs outside every process must not reach the real one either.
     with _logs_in(world, logging.INFO if verbose else logging.ERROR):
-        phases = world.spawn(_run_phases(fleet))
+        phases = world.spawn(_start_and_run(fleet, script))
         phases.add_done_callback(lambda _: world.changed())
         await world.until(lambda: phases.done() or checker.is_runaway)
         for crash in world.crashes:
@@ -92,8 +102,12 @@ async def _play(scenario: Scenario, verbose: bool) -> Outcome:
     return Outcome(scenario, dict(checker.violations), list(world.timeline), deepcopy(checker.coverage), digest)
 
 
-async def _run_phases(fleet: Fleet) -> None:
+async def _start_and_run(fleet: Fleet, script: Script) -> None:
     await fleet.start()
+    await script(fleet)
+
+
+async def _run_phases(fleet: Fleet) -> None:
     await _inject_faults(fleet)
     await _settle(fleet, _SETTLE_S)
     fleet.checker.check_reopened(fleet.clusters[0])
@@ -101,6 +115,7 @@ async def _run_phases(fleet: Fleet) -> None:
     for cluster in fleet.clusters:
         if cluster.cluster_id:
             fleet.checker.check_whole(cluster)
+    await kill_any_server(fleet)
 
 
 async def _inject_faults(fleet: Fleet) -> None:
@@ -170,6 +185,8 @@ async def _follow_remedies(fleet: Fleet) -> None:
         except grpc.aio.AioRpcError:
             await asyncio.sleep(_REMEDY_S)
             continue
+        if await _upgrade(fleet, remedies):
+            continue
         choices = [
             (commands in tried, place, commands)
             for remedy in remedies
@@ -189,6 +206,22 @@ async def _follow_remedies(fleet: Fleet) -> None:
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
     if not _is_whole(fleet):
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
+
+
+async def _upgrade(fleet: Fleet, remedies: Sequence[str]) -> bool:
+    """Restart a server with the newer series if a remedy asks for that; return whether one was."""
+    for endpoint in _UPGRADE.findall(" ".join(remedies)):
+        server = fleet.world.server_at(InstanceKey.parse(endpoint))
+        if server is not None and server.release is not (newest := RELEASES[server.release.flavor][-1]):
+            fleet.world.note(f"upgrade {server}")
+            fleet.checker.on_fault()
+            await server.shut_down()
+            server.kill()
+            server.release = newest
+            server.start()
+            await _settle(fleet, _REMEDY_S)
+            return True
+    return False
 
 
 def _is_sensible(fleet: Fleet, commands: Sequence[str]) -> bool:

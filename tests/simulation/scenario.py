@@ -119,6 +119,7 @@ class Scenario:
         flaps: Policy has no block period.
         wan_delay_s: Time of a packet between two sites.
         last_pause_s: Time from the last event until all faults end.
+        labels_query: Discovery's setting; if there is one, host names give no site.
     """
 
     seed: int
@@ -132,6 +133,7 @@ class Scenario:
     flaps: bool = False
     wan_delay_s: float = 0.0
     last_pause_s: float = 15.0
+    labels_query: str = ""
 
     @property
     def has_other_cluster(self) -> bool:

@@ -15,7 +15,7 @@ from tests.simulation.scenario import draw
 pytestmark = pytest.mark.quick
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+@pytest.mark.parametrize("seed", [1, 2, 3, 4, 9, 74])
 def test_a_round_has_no_violation(seed: int) -> None:
     outcome = play(draw(seed))
 
@@ -34,10 +34,6 @@ def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -
     assert other.stdout.endswith(f"digest {play(draw(2)).digest}\n"), other.stderr
 
 
-def known(seed: int, violation: Violation, fault: str) -> object:
-    return pytest.param(seed, violation, marks=pytest.mark.xfail(reason=fault, strict=True, raises=AssertionError))
-
-
 @pytest.mark.parametrize(
     ("seed", "violation"),
     [
@@ -50,11 +46,9 @@ def known(seed: int, violation: Violation, fault: str) -> object:
             113, Violation.COPY_DISCARDS_WRITES, id="every remedy destroys a branch that was cut off on purpose"
         ),
         pytest.param(114, Violation.TWO_WRITERS, id="a promotion by SQL leaves two writers"),
-        known(74, Violation.FALSE_NO_LOSS, "a switchover to a replica with a filter claims that nothing is lost"),
         pytest.param(
             26, Violation.NEEDLESS_FAILOVER, id="a primary is replaced because of a reading from before its restart"
         ),
-        known(9, Violation.USELESS_REMEDY, "a former primary with an older version is advised to rejoin"),
     ],
 )
 def test_a_known_fault_is_repaired(seed: int, violation: Violation) -> None:

@@ -37,7 +37,11 @@ _ENUMS: Final = {
     "--durability": "durability",
 }
 _NUMBERS: Final = {"--max-lost": "max_lost_transactions", "--observers": "min_observers"}
-_SWITCHES: Final = {"--fence": "fence_required", "--rebuild-automatically": "rebuild_automatically"}
+_SWITCHES: Final = {
+    "--fence": "fence_required",
+    "--prevent-cross-data-center": "prevent_cross_data_center",
+    "--rebuild-automatically": "rebuild_automatically",
+}
 
 Call = tuple[Api[Any], Any]
 

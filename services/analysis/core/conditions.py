@@ -19,6 +19,7 @@ from services.analysis.core.model import Finding, Reported
 from services.analysis.core.progress import Progress, follows_group
 from services.analysis.core.view import ClusterView
 from services.shared.registry.policy import value_text
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -108,8 +109,18 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
             yield Gap(server.key, "it accepts writes, and is not the primary")
     yield from _rejected(view.writers, "commit_waits")
     for writer in view.writers:
+        # A primary counts the connection of a vanished replica until TCP gives up.
+        if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
+            yield Gap(
+                writer.key, "its commits wait for a replica, and none is seen to receive", "start or repair a replica"
+            )
         if writer.commit_wait is not None:
             yield Gap(writer.key, f"its commits wait: {writer.commit_wait.cause.text}", "see SHOW PROCESSLIST there")
+
+
+def _is_receiving(replica: Instance) -> bool:
+    receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
+    return receives and not replica.reading.has_failed
 
 
 def _replicating(view: ClusterView) -> Iterator[Gap]:

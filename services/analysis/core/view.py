@@ -24,6 +24,7 @@ from services.analysis.core.registry import EndedRecovery
 from services.analysis.core.replica import is_binlog_server, is_primary
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidSet
+from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -208,6 +209,7 @@ class ClusterContext:
         guests: Replicas of its servers that have several sources and belong to another cluster.
         durability: That of its policy; None: none is set.
         usual_wait_count: The number of acknowledgements per commit that the registry remembers.
+        allows_older_replicas: Its policy sets `lower_replica_version_allowed`.
     """
 
     now: datetime
@@ -219,6 +221,7 @@ class ClusterContext:
     guests: Sequence[Instance] = ()
     durability: Durability | None = None
     usual_wait_count: int = 0
+    allows_older_replicas: bool = False
 
 
 class ClusterView:
@@ -256,6 +259,18 @@ class ClusterView:
 
     def replicas_of(self, key: InstanceKey) -> Sequence[Instance]:
         return self._replicas.get(key, ())
+
+    def waits_strictly(self, primary: Instance) -> bool:
+        """Return whether the commits of a primary wait for replicas without end, as strict durability requires."""
+        durability = self.context.durability
+        return durability is not None and durability.is_strict and never_falls_back(primary.semi_sync)
+
+    def after_upgrade(self, server: Instance, remedy: str) -> str:
+        """Return a remedy that makes a server a replica of the primary, preceded by an upgrade if it needs one."""
+        wanted = self.primary.version_numbers if self.primary is not None else ()
+        if self.context.allows_older_replicas or not () < server.version_numbers < wanted:
+            return remedy
+        return f"upgrade {server.key} to version {'.'.join(map(str, wanted))}, that of the primary; then {remedy}"
 
     def in_order(self) -> Iterable[Instance]:
         return self.instances.values()

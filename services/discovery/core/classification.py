@@ -24,7 +24,7 @@ Rows = Sequence[Mapping[str, Any]]
 _RULES: Final = {rule.name.lower(): rule for rule in PromotionRule}
 LABELS: Final = "labels"
 LAG: Final = "lag"
-"""Names of the two queries."""
+"""Names of the queries; further queries for labels are numbered."""
 PATTERN_LABELS: Final = ("data_center", "region", "environment", "cluster_alias")
 """Fields that the pattern can also derive from the host name."""
 
@@ -58,12 +58,18 @@ _PRIORITY: Final = re.compile("[0-9]{1,9}")
 _LABEL_COLUMNS: Final = frozenset(field.name for field in fields(Classification)) - {LAG}
 
 
+def label_queries(text: str) -> dict[str, str]:
+    """Return the statements of the setting `labels_query` by name."""
+    statements = enumerate(filter(None, map(str.strip, text.split(";"))), start=1)
+    return {LABELS if number == 1 else f"{LABELS} {number}": statement for number, statement in statements}
+
+
 @dataclass(frozen=True, slots=True)
 class Classifiers:
     """The queries and the pattern that classify instances.
 
     Attributes:
-        queries: `LABELS` returns columns that are named like the fields of `Classification`, `LAG` one column.
+        queries: `LAG` returns one column. All others return columns that are named like fields of `Classification`.
         host_pattern: For host names; its groups are named like those fields.
     """
 
@@ -90,10 +96,17 @@ class Classifiers:
         Args:
             answers: Rows by query name. For a label that they lack, or that is NULL, the pattern applies.
         """
-        if LABELS in answers:
-            row = {column.lower(): value for column, value in next(iter(answers[LABELS]), {}).items()}
-            labels = {name: _label(name, row[name]) for name in sorted(_LABEL_COLUMNS) if row.get(name) is not None}
-            known = replace(self.by_patterns(key), lag=known.lag, **labels)
+        rows = [next(iter(rows), {}) for name, rows in answers.items() if name != LAG]
+        if rows:
+            pattern = self.by_patterns(key)
+            if answers.keys() >= self.static_queries().keys():
+                known = replace(pattern, lag=known.lag)
+            columns = {column.lower(): value for row in rows for column, value in row.items()}
+            labels = {
+                name: getattr(pattern, name) if columns[name] is None else _label(name, columns[name])
+                for name in sorted(_LABEL_COLUMNS & columns.keys())
+            }
+            known = replace(known, **labels)
         return replace(known, lag=_seconds(_single(answers[LAG]))) if LAG in answers else known
 
 

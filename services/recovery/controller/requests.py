@@ -29,7 +29,7 @@ from services.recovery.core.change.change_context import ChangeContext, affected
 from services.recovery.core.change.planning import plan_change
 from services.recovery.core.change.server_changes import transactions_to_inject
 from services.recovery.core.cluster.directory import primary_to_replace, why_superseded
-from services.recovery.core.durability import why_unattainable
+from services.recovery.core.durability import failover_warnings, why_unattainable
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -347,7 +347,8 @@ class Requests:
             situation = await with_configuration(situation, self._node.executor)
         if obstacle := why_unattainable(situation):
             return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
-        planned, hold = self._dry_run(situation), self._policies.why_not_reconciled(known.primary)
+        planned = replace(self._dry_run(situation), warning="; ".join(failover_warnings(situation)))
+        hold = self._policies.why_not_reconciled(known.primary)
         if hold and any(step.statements for step in planned.steps):
             return replace(planned, refusal=PlanRefusal.NOT_ENABLED, refusal_reason=hold)
         return planned

@@ -6,11 +6,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
+from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
+from services.recovery.core.candidates.worst_case import levelled, weaknesses
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.operations import SetSemiSync
 from services.recovery.core.positions import by_position, executed, received, without
@@ -19,14 +22,15 @@ from services.shared.registry.durability import (
     AFTER_SYNC,
     NO_FALLBACK,
     may_acknowledge,
-    should_acknowledge,
     why_not_in_force,
 )
-from services.shared.registry.policy import Durability
+from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.convert import channel_from_proto, channel_to_proto, key_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import SemiSync
+from services.shared.topology.value import altered
 
 FOREVER: Final = timedelta(days=3650)
 _STOCK_TIMEOUT: Final = timedelta(seconds=10)
@@ -50,7 +54,7 @@ def why_unsupported(situation: Situation) -> str:
         return f"{primary.key} has no replica: add one"
     if policy.durability is not None and policy.is_strict:
         others = (member for member in situation.cluster if member.key != primary.key)
-        return _why_none_acknowledges(policy.durability, primary, others)
+        return _why_none_acknowledges(situation, others)
     return ""
 
 
@@ -65,13 +69,37 @@ def why_unattainable(situation: Situation) -> str:
     for replica in running:
         if by_position(replica, primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
-    return _why_none_acknowledges(durability, primary, running)
+    return _why_none_acknowledges(situation, running)
 
 
-def _why_none_acknowledges(durability: Durability, primary: Instance, replicas: Iterable[Instance]) -> str:
+def failover_warnings(situation: Situation) -> tuple[str, ...]:
+    """Return what would go wrong after a single failure, once the strict durability of the policy is in force."""
+    if not situation.policy.is_strict:
+        return ()
+    situation = levelled(situation)
+    primary, replicas = situation.primary, situation.direct_replicas
+    policy = replace(
+        situation.policy,
+        loss_rule=LossRule.LOSSLESS,
+        remembered=DurabilityState(strict=True),
+        acknowledgers=frozenset(server.key for server in replicas if _should_acknowledge(situation, primary, server)),
+    )
+    cluster = replace(ReplicaSet.of(situation), policy=policy)
+    # The reconciliation decides which replicas acknowledge, whatever they do now.
+    unset = [altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in cluster.replicas]
+    return tuple(weakness.text for weakness in weaknesses(replace(cluster, replicas=unset)))
+
+
+def _should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:
+    siblings = situation.snapshot.direct_replicas(situation.failed)
+    return not why_no_acknowledger(replica, primary, siblings, situation.policy)
+
+
+def _why_none_acknowledges(situation: Situation, replicas: Iterable[Instance]) -> str:
+    primary, durability = situation.primary, situation.policy.durability
     if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
         return f"the site of {primary.key} is unknown: run `primacy site set HOST:PORT SITE` for each server"
-    if not any(should_acknowledge(durability, primary, replica) for replica in replicas):
+    if not any(_should_acknowledge(situation, primary, replica) for replica in replicas):
         where = f" outside {primary.data_center}" if durability is Durability.STRICT_CROSS_SITE else ""
         return f"{primary.key} has no running replica{where} that can acknowledge, so no commit would complete"
     return ""
@@ -87,13 +115,13 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
     if durability is None:
         return None if why_unsupported(situation) else _as_remembered(situation, primary, server, direct=direct)
     if server.key != primary.key:  # With the source side, its applier would wait for replicas of its own.
-        return SetSemiSync(source=False, replica=direct and should_acknowledge(durability, primary, server))
+        return SetSemiSync(source=False, replica=direct and _should_acknowledge(situation, primary, server))
     if durability is Durability.ASYNC:
         return SetSemiSync(source=False)
 
     before = situation.primary.semi_sync
     others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
-    suitable = [replica for replica in others if should_acknowledge(durability, primary, replica)]
+    suitable = [replica for replica in others if _should_acknowledge(situation, primary, replica)]
     kept = min(before.wait_for_replica_count or 1, len(suitable))
     restored = min(_count_to_restore(situation), sum(map(acknowledges, suitable)))
     timeout = before.timeout if before.timeout and before.timeout < NO_FALLBACK else _STOCK_TIMEOUT
@@ -150,7 +178,7 @@ def awaited_servers(situation: Situation) -> list[Instance]:
         for server in situation.cluster
         if server.key != primary.key and server.reading.last_check_valid and server.read_only
         if not (primary.key in server.sources and server.replicating)
-        and should_acknowledge(durability, primary, server)
+        and _should_acknowledge(situation, primary, server)
     ]
 
 

@@ -1,6 +1,6 @@
 """Decides whether one instance may replicate from another: the first objection is returned.
 
-Lag, downtime, errant GTIDs and data centre do not matter here; `candidates/ranking.py`, which knows the GTID sets,
+Lag, downtime, errant GTIDs and data centre do not matter here; `candidates/outcome.py`, which knows the GTID sets,
 checks whether the source still has the transactions that the replica lacks.
 
 A re-point must not change any setting of the channel; differences between two readings are reported.
@@ -22,6 +22,7 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
 """Binary log formats, smaller first: a replica with a binary log may not read a larger format than its own."""
+_NO_FILTERS: Final = ReplicationFilters()
 UNKNOWN_HOST: Final = 2005
 """The error of an IO thread that cannot resolve the name of its source."""
 
@@ -31,10 +32,15 @@ def binlog_format_rank(instance: Instance) -> int:
     return FORMAT_ORDER.get(instance.binlog_format.upper(), len(FORMAT_ORDER))
 
 
+def filters_of(instance: Instance) -> list[ReplicationFilters | None]:
+    """Return the filters of each channel; None = not read."""
+    return [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
+
+
 def has_filters(instance: Instance) -> bool | None:
     """Return whether an instance has replication filters; None = not read."""
-    filters = [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
-    if any(channel_filters is not None and channel_filters != ReplicationFilters() for channel_filters in filters):
+    filters = filters_of(instance)
+    if any(channel_filters is not None and channel_filters != _NO_FILTERS for channel_filters in filters):
         return True
     return None if None in filters else False
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from services.shared.registry.policy import Durability, value_text
 from services.shared.topology.instance import Instance
+from services.shared.topology.server import SemiSync
 
 NO_FALLBACK: Final = timedelta(hours=1)
 """A semi-sync timeout of at least this length expresses that the primary must never fall back."""
@@ -15,24 +16,20 @@ AFTER_SYNC: Final = "AFTER_SYNC"
 """The wait point at which other sessions cannot read a transaction before a replica has it."""
 
 
-def should_acknowledge(durability: Durability, primary: Instance, replica: Instance) -> bool:
-    """Return whether a server should acknowledge commits as a direct replica of a primary.
-
-    A failover could not use the only copy of a transaction on a delayed replica, or on one with several sources.
-    """
-    is_unfit = len(replica.channels) > 1 or any(channel.sql_delay for channel in replica.channels)
-    if durability is Durability.ASYNC or is_unfit or replica.semi_sync.priority == 0:
-        return False
-    return durability is not Durability.STRICT_CROSS_SITE or _is_remote(replica, primary)
-
-
-def _is_remote(replica: Instance, primary: Instance) -> bool:
+def is_remote(replica: Instance, primary: Instance) -> bool:
+    """Return whether a replica has a known site that is not that of a primary."""
     return replica.data_center not in ("", primary.data_center)
 
 
 def may_acknowledge(replica: Instance) -> bool:
     """Return whether the replica side is enabled, or still in use: the IO thread adopts a change when it starts."""
     return bool(replica.semi_sync.replica_enabled or replica.semi_sync.replica_status)
+
+
+def never_falls_back(state: SemiSync) -> bool:
+    """Return whether the commits of a primary wait for replicas without end."""
+    waits = state.source_enabled and state.source_status and state.waits_without_replicas is not False
+    return bool(waits) and (state.timeout or timedelta()) >= NO_FALLBACK
 
 
 def why_not_in_force(durability: Durability, primary: Instance, members: Iterable[Instance]) -> str:
@@ -57,6 +54,6 @@ def why_not_in_force(durability: Durability, primary: Instance, members: Iterabl
             return "its site is unknown"
         for replica in members:
             is_connected = primary.key in replica.sources and not replica.reading.has_failed
-            if is_connected and may_acknowledge(replica) and not _is_remote(replica, primary):
+            if is_connected and may_acknowledge(replica) and not is_remote(replica, primary):
                 return f"{replica.key} acknowledges, and is not known to be in another data centre"
     return ""

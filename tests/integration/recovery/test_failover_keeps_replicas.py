@@ -12,6 +12,7 @@ import pytest
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.positions import received
 from services.recovery.execute.queries import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
@@ -70,6 +71,36 @@ async def test_mysql_failover_keeps_replicas_without_stored_account_and_schedule
         rejoined = await node_state.execute(await rejoin_of(p, successor))
         assert rejoined.state is RecoveryState.SUCCEEDED, told(rejoined)
         assert await is_replicating(p)
+    finally:
+        node_state.executor.stop()
+
+
+@pytest.mark.mysql
+async def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone(lab: Lab) -> None:
+    fleet = await lab.deploy("p -> clone r")
+    p, clone, r = fleet
+    await r.execute("STOP REPLICA SQL_THREAD")
+    for number in range(20):
+        await insert(p, number)
+    await eventually(lambda: has(clone, *range(20)), within=10)
+    await clone.execute("FLUSH BINARY LOGS")
+    node_state = await LabWorld.of(fleet)
+
+    async def has_purged_all() -> bool:
+        await clone.execute(f"PURGE BINARY LOGS TO '{(await clone.query('SHOW BINARY LOGS'))[-1]['Log_name']}'")
+        await node_state.look()
+        known = node_state.snapshot.instances
+        return known[key_of(clone)].purged_gtid_set == str(received(known[key_of(r)], key_of(p)))
+
+    try:
+        await eventually(has_purged_all, within=10)
+        p.kill()
+
+        failed_over = await node_state.recover()
+
+        assert (failed_over.state, failed_over.successor) == (RecoveryState.SUCCEEDED, key_of(clone)), told(failed_over)
+        await insert(clone, 20)
+        await eventually(lambda: has(r, *range(21)), within=10)
     finally:
         node_state.executor.stop()
 

@@ -125,7 +125,8 @@ def _mariadb(replica: LabInstance, source: LabInstance) -> tuple[str, ...]:
     return (
         f"CHANGE MASTER TO MASTER_HOST='{source.host}', MASTER_PORT={source.port}, "
         f"MASTER_USER='{account.user}', MASTER_PASSWORD='{account.password}', MASTER_USE_GTID=slave_pos, "
-        f"MASTER_HEARTBEAT_PERIOD=1, MASTER_CONNECT_RETRY={RETRY_S}, MASTER_DELAY={replica.spec.delay_s}",
+        f"MASTER_HEARTBEAT_PERIOD=1, MASTER_CONNECT_RETRY={RETRY_S}, MASTER_DELAY={replica.spec.delay_s}"
+        + (", MASTER_SSL=0" if source.tls is None else ""),  # MariaDB 11.8 requires TLS of a 10.11 that has none.
         "START SLAVE",
     )
 

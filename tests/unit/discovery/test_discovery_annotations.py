@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 from primacy.consensus.v1 import registry_pb2
 
-from services.discovery.core.classification import Classification, Classifiers
+from services.discovery.core.classification import Classification, Classifiers, label_queries
 from services.discovery.core.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.model import EndpointIgnored, Limits, ProbeDepth, Remembered
 from services.discovery.core.topology import Topology
@@ -81,6 +81,12 @@ def test_label_that_the_query_no_longer_returns_is_taken_from_the_name() -> None
     classifiers = Classifiers({}, re.compile("(?P<region>[a-z]+)"))
     known = Classification(region="west", promotion_rule=PromotionRule.MUST_NOT)
     assert classifiers.classified(key("east1"), known, {"labels": [{"region": None}]}) == Classification(region="east")
+
+
+def test_labels_fail_one_by_one() -> None:
+    classifiers = Classifiers(label_queries("SELECT 'a' AS region; SELECT 'b' AS data_center"))
+    known = classifiers.classified(key("p"), Classification(region="eu"), {"labels 2": [{"data_center": "b"}]})
+    assert known == Classification(data_center="b", region="eu")
 
 
 def test_what_was_classified_survives_a_restart() -> None:

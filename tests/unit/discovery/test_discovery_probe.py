@@ -235,8 +235,16 @@ def test_failure_says_its_kind(number: int, kind: FailureKind) -> None:
     assert (outcome.kind, outcome.number) == (kind, number)
 
 
-@pytest.mark.parametrize("query", ["SELECT 1; SELECT 2", "SELECT 1 -- of the site", "SELECT 1 --"])
-@pytest.mark.parametrize("name", ["labels_query", "lag_query"])
+@pytest.mark.parametrize(
+    ("name", "query"),
+    [
+        ("lag_query", "SELECT 1; SELECT 2"),
+        ("lag_query", "SELECT 1 -- of the site"),
+        ("lag_query", "SELECT 1 --"),
+        ("labels_query", "SELECT 1 -- of the site; SELECT 2"),
+        ("labels_query", "SELECT 1 --"),
+    ],
+)
 def test_setting_that_is_more_than_one_plain_statement_is_refused(name: str, query: str) -> None:
     with pytest.raises(ValueError, match="must be one statement"):
         DiscoverySettings.model_validate({"node": "n1", name: query})

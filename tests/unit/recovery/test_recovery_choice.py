@@ -64,7 +64,7 @@ def test_replica_that_leaves_out_what_others_have_is_not_promoted() -> None:
     partial = replica("a", 110, settings=filtered("shop"), promotion_rule=PREFER)
     made = planned(primary(), partial, replica("b", 100, settings=filtered()))
     assert (made.chosen, made.interim) == (key("b"), None)
-    assert entry(made, "a").refusal is Refusal.FILTERS_DIFFER
+    assert "its replication filters exclude some changes" in entry(made, "a").reason
     assert planned(primary(), partial, replica("b", 100, settings=filtered("shop"))).chosen == key("a")
     assert planned(primary(), partial, replica("b", 100)).chosen == key("a"), "nobody is known to have more"
     banned = replica("b", 100, settings=filtered(), promotion_rule=MUST_NOT)
@@ -149,7 +149,6 @@ NOT_FED_FROM = [
     pytest.param({"executed": 9, "lag": HOUR}, {}, id="needs long"),
     pytest.param({"errant_gtid_set": gtids(2, of=777)}, {}, id="has transactions of its own"),
     pytest.param({"log_bin": False}, {}, id="no binary log"),
-    pytest.param({"version": "9.7.0"}, {}, id="higher version"),
     pytest.param({}, {"hands_off": {key("a"): "policy observes it"}}, id="nothing is changed there"),
 ]
 
@@ -160,6 +159,45 @@ def test_replica_that_does_not_feed_is_lost(facts: dict[str, Any], policy: dict[
     made = planned(primary(), ahead, replica("b", 100), replica("c", 90), policy=PlanningPolicy(**policy))
     assert (made.chosen, made.interim, names(made.lost_replicas)) == (key("b"), None, ["a"])
     assert made.loss.gtid_set == f"{gtids(110).partition(':')[0]}:101-110"
+
+
+@pytest.mark.parametrize("facts", [{"version": "9.7.0"}, {"data_center": "west"}, {"promotion_rule": MUST_NOT}])
+def test_donor_need_not_be_a_candidate(facts: dict[str, Any]) -> None:
+    made = planned(primary(), replica("a", 110, **facts), replica("b", 100), policy=NO_OTHER_CENTER)
+    assert (made.chosen, made.interim, made.lost_replicas, made.loss.gtid_set) == (key("b"), key("a"), (), "")
+
+
+def test_preferred_replica_is_not_promoted_if_no_other_could_follow_it() -> None:
+    assert planned(primary(), replica("a", version="9.7.0", promotion_rule=PREFER), replica("b")).chosen == key("b")
+
+
+def test_fresh_clone_is_not_promoted_beside_a_relay_log_that_cannot_be_applied_soon() -> None:
+    clone = replica("a", purged_gtid_set=gtids(100))
+    made = planned(primary(), clone, replica("b", executed=80, lag=HOUR))
+    assert (made.chosen, made.lost_replicas) == (key("b"), ())
+
+
+@pytest.mark.parametrize(
+    ("facts", "drained", "lost"),
+    [
+        pytest.param({"lag": SECOND}, ["a", "b"], [], id="it applies them first"),
+        pytest.param({"sql_delay": HOUR}, ["a"], ["b"], id="delayed"),
+        pytest.param({"sql_errno": 1062, "sql_state": ThreadState.OFF}, ["a"], ["b"], id="failed applier"),
+    ],
+)
+def test_relay_log_that_a_fresh_clone_cannot_replace_is_never_deleted(
+    facts: dict[str, Any], drained: list[str], lost: list[str]
+) -> None:
+    made = planned(primary(), replica("a", purged_gtid_set=gtids(100)), replica("b", executed=80, **facts))
+    assert (made.chosen, hosts(made, StepKind.DRAIN), names(made.lost_replicas)) == (key("a"), drained, lost)
+    assert hosts(made, StepKind.REPOINT) == drained[1:]
+    assert not lost or "which are only in its relay log" in entry(made, "b").reason
+
+
+def test_candidate_applies_its_relay_log_before_it_fetches_from_a_fresh_clone() -> None:
+    clone = replica("a", 110, purged_gtid_set=gtids(100), promotion_rule=MUST_NOT)
+    made = planned(primary(), clone, replica("b", executed=80, lag=SECOND))
+    assert (hosts(made, StepKind.DRAIN), hosts(made, StepKind.CATCH_UP)) == (["b", "a"], ["b>a"])
 
 
 def test_successor_that_received_everything_fetches_nothing() -> None:

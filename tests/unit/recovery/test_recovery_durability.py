@@ -13,7 +13,7 @@ import pytest
 from google.protobuf.message import Message
 from primacy.consensus.v1.registry_pb2 import DurabilityState, Setting
 
-from services.recovery.core.durability import FOREVER, awaited_servers, state_to_remember
+from services.recovery.core.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
 from services.recovery.core.health.readiness import startup_problem
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
@@ -23,9 +23,9 @@ from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.situation import Situation
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.convert import key_from_proto, key_to_proto
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync, ServerSettings
 from tests.support.eventually import eventually
 from tests.support.recovery.fleet import FakeFleet
@@ -44,6 +44,7 @@ from tests.support.recovery.topologies import (
     record_of,
     replica,
     snapshot,
+    uuid,
 )
 from tests.support.registry_items import policy_item
 
@@ -195,6 +196,52 @@ def test_durability_that_a_cluster_cannot_have_changes_no_recovery(kind: Recover
     )
     assert strict.chosen
     assert strict.steps == ordinary.steps
+
+
+FILTERED = ChannelSettings(filters=ReplicationFilters(do_databases=("shop",)))
+UNFILTERED = ChannelSettings(filters=ReplicationFilters())
+
+
+@pytest.mark.parametrize(
+    ("facts", "acknowledges"),
+    [
+        ({"promotion_rule": PromotionRule.MUST_NOT}, True),
+        ({"log_replica_updates": False}, True),
+        ({"promotion_rule": PromotionRule.MUST_NOT, "log_replica_updates": False}, False),
+        ({"settings": FILTERED}, False),
+    ],
+)
+def test_replica_acknowledges_only_if_a_failover_could_use_it(facts: dict[str, Any], acknowledges: bool) -> None:
+    servers = primary(reading=READ, semi_sync=WAITS), live("a", settings=UNFILTERED), live("b", **facts)
+    assert (("b", False) not in switches(reconciled(in_force("a", "b"), *servers))) is acknowledges
+
+
+@pytest.mark.parametrize(
+    ("replicas", "warning"),
+    [
+        ([live("a"), live("b", version="9.7.0")], ""),
+        ([live("a"), live("b"), live("c", sql_delay=MINUTE)], ""),
+        ([live("a"), live("b", sql_delay=MINUTE)], "(b:3306: it is a delayed replica)"),
+        ([live("a"), live("b", log_bin=False)], "if only b:3306 has the last write, a failover to b:3306 would end"),
+        (
+            [live("a"), live("b"), live("c", promotion_rule=PromotionRule.MUST_NOT, errant_gtid_set=f"{uuid(9)}:1")],
+            "if only c:3306 has the last write, a failover would be refused",
+        ),
+    ],
+)
+def test_strict_durability_warns_of_its_worst_case(replicas: list[Instance], warning: str) -> None:
+    servers = snapshot(primary(reading=READ, semi_sync=OFF), *replicas)
+    warnings = failover_warnings(Situation(servers, P, NOW, PlanningPolicy(durability=Durability.STRICT)))
+    assert warning in warnings[0] if warning else not warnings
+
+
+@pytest.mark.parametrize(("last_seen", "chosen"), [(100, key("a")), (110, None)])
+def test_strict_failover_gives_up_only_what_was_never_acknowledged(last_seen: int, chosen: object) -> None:
+    failed = primary(semi_sync=WAITS, executed_gtid_set=f"{uuid(1)}:1-{last_seen}")
+    delayed = live(
+        "d", semi_sync=OFF, received=110, executed=20, sql_delay=MINUTE, promotion_rule=PromotionRule.MUST_NOT
+    )
+    assert planned(failed, live("a"), delayed, policy=in_force("a")).chosen == chosen
 
 
 def wait_counts(plan: Plan) -> list[int]:

@@ -24,6 +24,7 @@ from services.recovery.health import HealthMonitor
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import LossRule, Mode, WithoutObservers
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
+from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import SemiSync
 from services.shared.topology.snapshot import TopologySnapshot
 from tests.support.recovery.fleet import FakeFleet
@@ -173,7 +174,8 @@ async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy()
     ("changes", "reason"),
     [
         ({"sql_delay": timedelta(hours=1), "executed": 50}, ""),
-        ({"log_bin": False}, ""),
+        ({"log_bin": False}, "replica-would-be-lost"),
+        ({"log_bin": False, "promotion_rule": PromotionRule.MUST_NOT}, ""),
         ({"gtid_positioning": False}, "replica-would-be-lost"),
         ({"server_id": replica("a").server_id}, "replica-would-be-lost"),
     ],

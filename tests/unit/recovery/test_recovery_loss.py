@@ -16,7 +16,7 @@ from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import SemiSync
 from tests.support.recovery.topologies import (
     ACKER,
@@ -119,7 +119,7 @@ def test_asynchronous_replica_proves_nothing() -> None:
 
 
 def test_acknowledged_transactions_that_the_successor_lacks_are_a_bound() -> None:
-    ahead = replica("z", 120, semi_sync=ACKER, log_bin=False)
+    ahead = replica("z", 120, semi_sync=ACKER, log_bin=False, promotion_rule=PromotionRule.MUST_NOT)
     found = loss(primary(semi_sync=SEMI_SYNC), replica("a", 110, semi_sync=ACKER), ahead)
     assert (found.state, found.gtid_set) == (LossState.BOUNDED, f"{uuid(1)}:111-120")
 

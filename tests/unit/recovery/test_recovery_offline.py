@@ -178,9 +178,9 @@ SPARSE = [
         id="MariaDB",
     ),
     pytest.param(
-        [sparse("a", 100, log_replica_updates=False), sparse("b", 90, log_replica_updates=True)],
+        [sparse("a", 100, log_replica_updates=False), sparse("b", 100, log_replica_updates=True)],
         "b",
-        [],
+        ["a"],
         id="one that is said not to log",
     ),
 ]

@@ -29,7 +29,6 @@ from tests.support.recovery.topologies import (
     primary,
     replica,
     snapshot,
-    uuid,
 )
 
 
@@ -69,9 +68,6 @@ def test_order_of_promotion_candidates(a: dict[str, Any], b: dict[str, Any], cho
 
 REFUSED = [
     pytest.param({"reading": UNREADABLE}, Refusal.UNREACHABLE, id="unreachable"),
-    pytest.param({"log_bin": False}, Refusal.NO_BINLOG, id="no binary log"),
-    pytest.param({"log_replica_updates": False}, Refusal.NO_LOG_REPLICA_UPDATES, id="does not log updates"),
-    pytest.param({"log_replica_updates": None}, Refusal.NO_LOG_REPLICA_UPDATES, id="unread is not on"),
     pytest.param({"promotion_rule": PromotionRule.MUST_NOT}, Refusal.MUST_NOT, id="banned"),
     pytest.param({"gtid_positioning": False}, Refusal.NO_GTID, id="positions by file"),
     pytest.param({"gtid_mode": "OFF"}, Refusal.NO_GTID, id="gtid mode off"),
@@ -82,8 +78,6 @@ REFUSED = [
         Refusal.MULTI_SOURCE,
         id="two sources",
     ),
-    pytest.param({"version": "9.7.0"}, Refusal.VERSION_TOO_HIGH, id="version above the majority"),
-    pytest.param({"version": ""}, Refusal.VERSION_TOO_HIGH, id="unknown version is not fine"),
 ]
 
 
@@ -96,11 +90,19 @@ def test_refused_replica_is_named_with_its_reason(facts: dict[str, Any], refusal
     assert planned.chosen == key("b")
 
 
-def test_binlog_format_above_the_majority_is_refused() -> None:
+@pytest.mark.parametrize(
+    "facts", [{"log_bin": False}, {"log_replica_updates": False}, {"log_replica_updates": None}, {"version": ""}]
+)
+def test_replica_that_is_no_proven_source_comes_after_its_equals(facts: dict[str, Any]) -> None:
+    assert plan(replica("a", **facts), replica("b"), replica("c", 90)).chosen == key("b")
+
+
+def test_loss_of_transactions_is_worse_than_loss_of_replicas() -> None:
     mixed: dict[str, Any] = {"binlog_format": "MIXED"}
-    planned = plan(replica("a", 120), replica("b", **mixed), replica("c", **mixed))
-    assert planned.candidates[-1].refusal is Refusal.BINLOG_FORMAT_TOO_LARGE
-    assert planned.chosen == key("b")
+    others = replica("b", **mixed), replica("c", **mixed)
+    assert plan(replica("a"), *others).chosen == key("b")
+    planned = plan(replica("a", 120), *others)
+    assert (planned.chosen, names(planned.lost_replicas)) == (key("a"), ["b", "c"])
 
 
 def test_stopped_applier_without_error_may_be_promoted() -> None:
@@ -116,23 +118,17 @@ def test_nobody_is_promoted_when_all_are_banned_or_broken() -> None:
     assert all(each.verdict is CandidateVerdict.REFUSED for each in planned.candidates)
 
 
-def test_version_majority_example() -> None:
-    """Worked example E3: the majority is at 8.0, so both 8.4 are ahead and lost."""
+def test_replica_with_the_lowest_version_catches_up_from_an_upgraded_one() -> None:
     five = [
-        *(replica(name, count, version="8.4.3") for name, count in (("a", 90), ("b", 80))),
-        *(replica(name, count, version="8.0.40") for name, count in (("c", 70), ("d", 60), ("e", 50))),
+        *(replica(name, count, version="8.4.3") for name, count in (("a", 90), ("b", 80), ("c", 70))),
+        *(replica(name, count, version="8.0.40") for name, count in (("d", 60), ("e", 50))),
     ]
     planned = plan(*five)
-    assert planned.chosen == key("c")
-    assert names(planned.lost_replicas) == ["a", "b"]
-    assert names(planned.followers) == ["d", "e"]
-    lost = next(each for each in planned.candidates if each.instance == key("a"))
-    assert f"it has transactions that c:3306 lacks: {uuid(1)}:71-90" in lost.reason
+    assert (planned.chosen, planned.interim, names(planned.followers)) == (key("d"), key("a"), ["a", "b", "c", "e"])
 
-    five[2] = replica("c", 70, version="8.4.3")
+    five[0] = replica("a", 90, version="8.4.3", purged_gtid_set=gtids(65))
     planned = plan(*five)
-    assert planned.chosen == key("a")
-    assert names(planned.lost_replicas) == ["d", "e"]
+    assert (planned.chosen, names(planned.lost_replicas)) == (key("a"), ["d", "e"])
     assert "its version 8.0.40 is lower" in next(e.reason for e in planned.candidates if e.instance == key("d"))
 
 
@@ -155,7 +151,7 @@ LOST = [
 
 @pytest.mark.parametrize(("facts", "reason"), LOST)
 def test_replica_that_cannot_follow_is_lost_with_its_reason(facts: dict[str, Any], reason: str) -> None:
-    planned = plan(replica("a"), replica("b"), replica("z", 50, **facts))
+    planned = plan(replica("a", promotion_rule=PromotionRule.MUST), replica("b"), replica("z", 50, **facts))
     entry = next(each for each in planned.candidates if each.instance == key("z"))
     assert names(planned.lost_replicas) == (["z"] if reason else [])
     assert reason in entry.reason

@@ -189,7 +189,7 @@ TARGETS = [
         {"any_target": True},
         None,
         PlanRefusal.TARGET_NOT_DEDUCIBLE,
-        id="no last resort for a healthy primary",
+        id="no replica could be a source",
     ),
     pytest.param(
         [healthy("a")], {"target": key("z")}, None, PlanRefusal.TARGET_NOT_DIRECT_REPLICA, id="not a direct replica"

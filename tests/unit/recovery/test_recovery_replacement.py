@@ -71,8 +71,8 @@ def test_example_e4_geographic_veto() -> None:
     dead = primary(region="eu")
     made = planned(dead, replica("a", 100, **far), replica("b", 90, **near), policy=NO_OTHER_REGION)
     assert (made.chosen, made.interim) == (key("b"), key("a"))
-    deaf = replica("b", 90, log_replica_updates=False, **near)
-    made = planned(dead, replica("a", 100, **far), deaf, policy=NO_OTHER_REGION)
+    banned = replica("b", 90, promotion_rule=MUST_NOT, **near)
+    made = planned(dead, replica("a", 100, **far), banned, policy=NO_OTHER_REGION)
     assert (made.chosen, made.refusal) == (None, PlanRefusal.VETO)
     assert entry(made, "a").refusal is Refusal.OTHER_REGION
     assert "prevent_cross_region" in made.refusal_reason
@@ -85,8 +85,8 @@ CHOSEN = [
     pytest.param(
         {"a": {"promotion_rule": PREFER}, "b": {"received": 90, "promotion_rule": MUST}},
         None,
-        "a",
-        id="ideal",
+        "b",
+        id="must comes before prefer",
     ),
     pytest.param({"a": {}, "b": {"received": 90, "promotion_rule": MUST}}, None, "b", id="must counts as preferred"),
     pytest.param(
@@ -144,8 +144,8 @@ CHOSEN = [
     pytest.param(
         {"a": {}, "b": {"received": 90, "promotion_rule": PREFER}, "c": {"received": 80, "promotion_rule": PREFER}},
         None,
-        "c",
-        id="of several preferred ones the last by host",
+        "b",
+        id="of several preferred ones the most advanced",
     ),
     pytest.param(
         {"a": {}, "b": {"received": 90, "promotion_rule": PREFER, "log_bin": False}}, None, "a", id="no binary log"
@@ -183,7 +183,9 @@ def test_who_is_promoted(servers: dict[str, dict[str, Any]], policy: PlanningPol
 
 def test_replica_of_the_most_advanced_one_may_take_over_from_it() -> None:
     below = replica("r", 100, source=key("a"), promotion_rule=PREFER)
-    assert planned(primary(), replica("a"), replica("b"), below).chosen == key("a"), "as good as any that is moved"
+    assert planned(
+        primary(), replica("a"), replica("b"), replace(below, promotion_rule=PromotionRule.NEUTRAL)
+    ).chosen == key("a")
     made = planned(primary(), replica("a", data_center="west"), replica("b", 90), below)
     assert (made.chosen, made.interim) == (key("r"), key("a"))
     catch_up = next(step for step in made.steps if step.kind is StepKind.CATCH_UP)
@@ -236,14 +238,14 @@ def test_mariadb_replica_catches_up_too() -> None:
     assert catch_up.statements[1].startswith("CHANGE MASTER '' TO MASTER_HOST = 'a'")
 
 
-LAST_RESORT = [
+NO_SOURCE = [
     pytest.param({"log_bin": False}, "binary log", id="no binary log"),
     pytest.param({"log_replica_updates": False}, "log_replica_updates is off", id="no log of updates"),
 ]
 
 
-@pytest.mark.parametrize(("facts", "reason"), LAST_RESORT)
-def test_last_resort_is_promoted_and_the_others_are_lost(facts: dict[str, Any], reason: str) -> None:
+@pytest.mark.parametrize(("facts", "reason"), NO_SOURCE)
+def test_most_advanced_replica_is_promoted_although_it_can_be_no_source(facts: dict[str, Any], reason: str) -> None:
     made = planned(primary(), replica("a", **facts), replica("b", 90, **facts))
     assert made.chosen == key("a")
     assert reason in entry(made, "a").reason
@@ -288,7 +290,6 @@ NOT_READ = [
 def test_what_nobody_was_asked_refuses_nobody(facts: dict[str, Any]) -> None:
     made = planned(primary(), replica("a", 90, **facts), replica("b", 100, **facts))
     assert made.chosen == key("b")
-    assert "last resort" not in entry(made, "b").reason
     assert made.lost_replicas == ()
 
 

@@ -164,10 +164,17 @@ def test_what_it_has_executed_is_fetched_and_only_its_relay_log_is_lost(facts: d
 
 def test_donor_that_cannot_be_a_source_blocks_no_failover() -> None:
     unlogged, refused = fleet_with_donor(log_replica_updates=False), fleet_with_donor()
-    refused.refuse_repoint.add(key("c"))
+    refused.refuse_repoint.update((key("b"), key("c")))
     for fleet in (unlogged, refused):
         loss = run(fleet).loss
         assert (fleet.writable(), loss and loss.gtid_set) == (["c"], ONLY_STUCK)
+
+
+def test_other_replica_fetches_from_the_donor_if_the_first_cannot() -> None:
+    fleet = fleet_with_donor()
+    fleet.refuse_repoint.add(key("c"))
+    loss = run(fleet).loss
+    assert (fleet.writable(), loss and loss.gtid_set) == (["b"], f"{uuid(1)}:106-110")
 
 
 def test_killed_applier_is_no_failure() -> None:

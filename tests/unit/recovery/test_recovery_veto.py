@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.candidates.promotion_choice import loss_veto
+from services.recovery.core.candidates.eligibility import loss_veto
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.policy import PlanningPolicy
@@ -22,7 +22,7 @@ VETOES = [
     pytest.param({"data_center": ""}, {"prevent_cross_data_center": True}, Refusal.OTHER_DATA_CENTER, id="unknown"),
     pytest.param({"data_center": "east"}, {"prevent_cross_data_center": True}, None, id="same centre"),
     pytest.param({"region": "us"}, {"prevent_cross_region": True}, Refusal.OTHER_REGION, id="region"),
-    pytest.param({"region": ""}, {"prevent_cross_region": True}, None, id="region of neither known"),
+    pytest.param({"region": ""}, {"prevent_cross_region": True}, Refusal.OTHER_REGION, id="region of neither known"),
     pytest.param({"lag": MINUTE}, {"fail_promotion_on_lag": MINUTE}, Refusal.LAGGING, id="the limit itself"),
     pytest.param({"lag": MINUTE}, {"fail_promotion_on_lag": 2 * MINUTE}, None, id="lag below the limit"),
     pytest.param({"executed": 9}, {"fail_promotion_on_lag": MINUTE}, Refusal.LAGGING, id="unknown lag, and a backlog"),
@@ -85,11 +85,10 @@ def test_hosts_are_ignored_by_address_or_by_pattern() -> None:
 
 
 def test_higher_version_may_feed_when_policy_allows_it() -> None:
-    servers = (primary(), replica("a", 100, version="8.4.3"), replica("b", 90, version="8.0.40"))
-    facts: dict[str, Any] = {"promotion_rule": PromotionRule.MUST_NOT}
-    lower = replica("c", 80, version="8.4.3", **facts)
-    assert planned(*servers, lower).lost_replicas == (key("b"),)
-    assert planned(*servers, lower, policy=PlanningPolicy(lower_replica_version_allowed=True)).lost_replicas == ()
+    older = replica("b", 90, version="8.0.40", promotion_rule=PromotionRule.MUST_NOT)
+    servers = (primary(), replica("a", 100, version="8.4.3"), older)
+    assert planned(*servers).lost_replicas == (key("b"),)
+    assert planned(*servers, policy=PlanningPolicy(lower_replica_version_allowed=True)).lost_replicas == ()
 
 
 @pytest.mark.parametrize(

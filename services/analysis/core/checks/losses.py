@@ -83,10 +83,7 @@ def lost_transactions(view: ClusterView) -> Iterator[Seen]:
         only_there = None if former is None else view.only_on(former)
         lost = _still_lost(claim, only_there, present)
         if lost:
-            answers = former is not None and former.reading.last_check_valid
-            yield _describe_loss(
-                claim.former if former is None else former.key, lost, present, claim.exported_by, answers=answers
-            )
+            yield _describe_loss(former or Instance(claim.former), lost, present, claim.exported_by, view)
 
 
 def _still_lost(claim: Claim, only_there: GtidSet | None, present: Instance) -> GtidSet | None:
@@ -107,18 +104,17 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
     return lost.union(only_there.subtract(kind.parse(claim.harmless))) if isinstance(only_there, kind) else lost
 
 
-def _describe_loss(former: InstanceKey, lost: GtidSet, present: Instance, export: str, *, answers: bool) -> Seen:
-    text = str(lost)
+def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str, view: ClusterView) -> Seen:
+    text, former, answers = str(lost), server.key, server.reading.last_check_valid
     noted = f"`primacy acknowledge {former} --comment WHY`"
     if export:
         remedy = f"write the missing data again from the export that `primacy recoveries {export}` names, then {noted}"
     elif not answers:
         remedy = f"start {former}, which may still have them; or accept the loss: {noted}"
     else:
-        remedy = (
-            f"`primacy errant export {former}` shows the rows to write again, and `primacy rebuild {former}` makes it a"
-            f" replica; or accept the loss: {noted}"
-        )
+        rebuild = view.after_upgrade(server, f"`primacy rebuild {former}` makes it a replica")
+        remedy = f"`primacy errant export {former}` shows the rows to write again, and {rebuild}"
+        remedy += f"; or accept the loss: {noted}"
     verb = "has" if answers and not export else "had"
     description = f"it {verb} {lost.count()} transactions that {present.key} lacks, and clients may rely on them"
     return Seen(former, f"{description}: {_shown(text)}", remedy, text)
@@ -154,7 +150,8 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
         if not errant and instance.key in view.context.progress:
             errant = view.context.progress[instance.key].extra
         if errant and instance.key not in with_losses:
-            remedy = f"`primacy errant export {instance.key}` shows them; `primacy rebuild {instance.key}` removes them"
+            rebuild = view.after_upgrade(instance, f"`primacy rebuild {instance.key}` removes them")
+            remedy = f"`primacy errant export {instance.key}` shows them; {rebuild}"
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", remedy, errant)
         elif not errant and instance.key not in with_losses and (newest := _overtaken_write(instance, view)):
             remedy = (

@@ -71,7 +71,7 @@ def _answer(instance: Instance, name: str = "it") -> str:
 def no_writer(view: ClusterView) -> Iterator[Seen]:
     """Report a cluster without a writable primary, unless it never had one, such as a new single server."""
     context = view.context.judged
-    if any(instance.leads and context.get(instance.key) is not _LOCKED for instance in view.in_order()):
+    if any(instance.leads and not _commits_wait(instance, view) for instance in view.in_order()):
         return
     if any(instance.reading.outdated for instance in view.in_order()):
         return  # The reading is outdated: whether the server accepts writes is unknown.
@@ -89,6 +89,16 @@ def no_writer(view: ClusterView) -> Iterator[Seen]:
         yield Seen(first.key, f"no {role} of {view.name} accepts writes: {cause}", remedy)
 
 
+def _commits_wait(primary: Instance, view: ClusterView) -> bool:
+    """Return whether no commit can complete on a primary. Under strict durability, that needs no waiting commit.
+
+    Clients that give up and try again keep the binary log growing, so it does not stand still.
+    """
+    if view.context.judged.get(primary.key) is _LOCKED:
+        return True
+    return view.waits_strictly(primary) and primary.semi_sync.lacks_replicas
+
+
 def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
     for instance in view.in_order():
         if instance.reading.last_check_valid and instance.group is not None and not instance.group.can_commit:
@@ -102,7 +112,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
             )
         held = "`primacy blockers` shows why no automatic recovery starts"
         return _answer(first, str(first.key)), f"`primacy failover {first.key}`; {held}"
-    if view.context.judged.get(first.key) is _LOCKED:
+    if _commits_wait(first, view):
         remedy = _unblock_commits(first)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
     if first.is_outside_group:
@@ -179,7 +189,7 @@ def down(view: ClusterView) -> Iterator[Seen]:
         elif instance.reading.last_seen_time is None:
             yield Seen(instance.key, f"{_answer(instance)}, and never did", f"check its address; {forget}")
         elif _was_replaced(instance, view):
-            remedy = f"start it, then `primacy rejoin {instance.key}`; {forget}"
+            remedy = f"{view.after_upgrade(instance, f'start it, then `primacy rejoin {instance.key}`')}; {forget}"
             description = (
                 f"{_answer(instance)} and may have errant transactions; "
                 f"{view.cluster.primary} was promoted in its place"
@@ -390,10 +400,12 @@ def _way_back(replica: Instance, upstream: Instance | None, view: ClusterView) -
     extra = extra_of(replica, view.primary) if view.primary else None
     is_incomparable = view.primary is not None and extra is None and replica.mariadb_gtid_state is not None
     if is_incomparable or (extra and (upstream is None or not upstream.sources)):
-        return f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
-    if view.primary and (reason := why_cannot_catch_up(replica, view.primary)):
-        return f"`primacy rebuild {replica.key}` replaces its data; {reason}"
-    return f"`primacy rejoin {replica.key}`"
+        remedy = f"`primacy rebuild {replica.key}` exports what the primary lacks, and replaces its data"
+    elif view.primary and (reason := why_cannot_catch_up(replica, view.primary)):
+        remedy = f"`primacy rebuild {replica.key}` replaces its data; {reason}"
+    else:
+        remedy = f"`primacy rejoin {replica.key}`"
+    return view.after_upgrade(replica, remedy)
 
 
 def lagging(view: ClusterView) -> Iterator[Seen]:

@@ -14,6 +14,7 @@ from services.ctl.client import HEALTH, PRIMARIES, RECOVERY
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import Line, dim, endpoint_text, line, strong
+from services.ctl.views.plan import warning_lines
 from services.shared.registry.policy import Durability, value_text, values_of
 
 _STRICT: Final = "without one, no commit completes; a failover that could lose an acknowledged write is refused"
@@ -38,13 +39,14 @@ async def plan_durability(session: CommandSession, policy: registry_pb2.Policy) 
 
 
 def durability_lines(durability: Durability, plan: recovery_pb2.Plan) -> list[Line]:
-    """Return the statements for each server, and the price."""
+    """Return the statements for each server, the price, and what a single failure would lead to."""
     lines = [line(f"no server is changed now: {plan.refusal_reason}")] if plan.refusal else []
     for step in plan.steps:
         if statements := step.statements or step.remaining_statements:
             lines.append(line(strong(endpoint_text(step.instance)), f": {step.purpose or step.outcome}"))
             lines += [line(dim(f"    {statement}")) for statement in statements]
-    return [*lines, line(strong(f"price of {value_text(durability)}"), f": {_PRICES[durability]}")]
+    lines.append(line(strong(f"price of {value_text(durability)}"), f": {_PRICES[durability]}"))
+    return [*lines, *warning_lines(plan)]
 
 
 async def await_durability(session: CommandSession, policy: registry_pb2.Policy) -> None:

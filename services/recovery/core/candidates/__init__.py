@@ -1,1 +1,1 @@
-"""Ranks the replicas of a primary, and chooses the one to promote. Pure."""
+"""What the promotion of each replica would lead to, and the choice among them. Pure."""

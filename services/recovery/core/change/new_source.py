@@ -11,7 +11,8 @@ from dataclasses import replace
 from types import MappingProxyType
 
 from services.recovery.core import sequences
-from services.recovery.core.candidates.ranking import choose_candidate
+from services.recovery.core.candidates.choice import choose_source
+from services.recovery.core.candidates.outcome import outcome
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, was_running
 from services.recovery.core.change.relocation import (
@@ -147,18 +148,19 @@ def _choose_intermediate(
 ) -> tuple[Instance, Mapping[InstanceKey, str]]:
     """Return the replica that becomes the source of the others, and those that must stay, with the reason."""
     is_alive = source.reading.last_check_valid
-    choice = choose_candidate(source, replicas, context.policy)
+    choice = choose_source(source, replicas, context.policy)
     objections = []
-    for replica in choice.ordered:
+    best = choice.best and choice.best.candidate.key
+    for replica in sorted(choice.ordered, key=lambda replica: replica.key != best):
         if replica.key in choice.refusals:
             objections.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
-        elif choice.field.holdings[replica.key].errant:
+        elif choice.cluster.holdings[replica.key].errant:
             objections.append(f"{replica.key}: its errant transactions would spread")
         elif not (replica.replicating if is_alive else replica.channels[0].sql_state is ThreadState.ON):
             objections.append(f"{replica.key}: it does not replicate")
         else:
             # A replica that is ahead stays below a dead source, where a failover finds its transactions.
-            return replica, {} if is_alive else choice.instead(replica, {}).lost
+            return replica, {} if is_alive else outcome(choice.cluster, replica).lost
     raise Refused(
         ChangeRefusal.CANNOT_REPLICATE_FROM,
         f"no replica of {source.key} can be the source of the others: {'; '.join(objections)}",

@@ -366,8 +366,9 @@ class RecoveryMachine:
 
     def _advance(self) -> Actions:
         run, awaited = self.run, self._awaited
-        if awaited and awaited[-1].kind in _PHASES:
-            run.end_phase(_PHASES[awaited[-1].kind])
+        if awaited and (kind := awaited[-1].kind) in _PHASES:
+            is_before_repoint = kind is StepKind.DRAIN and run.is_done(StepKind.PROMOTE)
+            run.end_phase(_PHASES[StepKind.REPOINT if is_before_repoint else kind])
         try:
             if awaited is None:
                 batch = next(self._procedure)

@@ -4,31 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import reduce
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
+from services.recovery.core.candidates.outcome import ReplicaSet
+from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
 from services.recovery.core.cluster.registry_gates import BY_HAND, Closed
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import SideEffects
 from services.recovery.core.health.group import not_ready
 from services.recovery.core.health.verdict import condition_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
-from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.plan import Loss, LossState, Plan
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.plan.relocation import is_group_member
-from services.recovery.core.positions import channel_from
 from services.recovery.core.situation import Situation
-from services.shared.mysql.gtid import difference
 from services.shared.registry.policy import LossRule, Mode, Policy
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import GroupMemberState
-from services.shared.topology.value import altered
 
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NOT_REHEARSED: Final = not_ready(
@@ -41,6 +39,29 @@ _EXPECTED_BLOCKERS: Final = frozenset({
     BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN,  # Part of every recovery.
     BlockerKind.DOWNTIME, BlockerKind.PAUSED, BlockerKind.POLICY,  # Decisions of an operator.
 })  # fmt: skip
+_REASONS: Final = {
+    Harm.REFUSED: ("failover-refused", "`primacy preflight {primary}` shows what to change on {server}"),
+    Harm.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or lower the durability"),
+    Harm.REPLICA_LOST: (
+        "replica-would-be-lost",
+        "`primacy preflight {primary}` shows what to change; a downtime of the replica accepts it",
+    ),
+}
+"""The reason and the remedy for each weakness that breaks a promise."""
+
+
+@dataclass(frozen=True, slots=True)
+class WorstCases:
+    """The part of a rehearsal that assumes the worst, and therefore does not depend on the present positions.
+
+    Attributes:
+        inputs: What it depends on and can change while the version of the cluster stays the same.
+        silence: Why a primary that hangs or is cut off would not be replaced; None: it would.
+    """
+
+    inputs: object
+    weaknesses: Sequence[Weakness]
+    silence: Condition | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,16 +75,20 @@ class DryRun:
 
     plan: Plan | None
     refusal: Condition | None = None
+    worst: WorstCases | None = None
 
 
-def rehearse(situation: Situation, side_effects: SideEffects) -> DryRun:
-    """Run the automatic failover of a primary against a model of the servers."""
+def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | None = None) -> DryRun:
+    """Run the automatic failover of a primary against a model of the servers, and examine its worst cases.
+
+    Args:
+        earlier: The last rehearsal, if only times and positions have changed since.
+    """
     # A real failover reads the servers again, so the age of readings must not count here; `Monitored` reports it.
     renewed = [with_age(server, outdated=False) for server in situation.cluster if server.reading.outdated]
     if renewed:
         situation = replace(situation, snapshot=situation.snapshot.with_instances(renewed))
-    if levelled := list(_levelled(situation)):
-        situation = replace(situation, snapshot=situation.snapshot.with_instances(levelled))
+    situation = levelled(situation)
     reading, primary = situation.primary.reading, situation.failed
     now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
     situation = replace(situation, kind=kind_if_dead(situation), now=now, automatic=True)
@@ -73,37 +98,43 @@ def rehearse(situation: Situation, side_effects: SideEffects) -> DryRun:
         remedy = f"repair or add a replica, or change the policy; `primacy plan {primary}` shows each replica"
         evidence = f"a failover would be refused: {crash.refusal_reason}"
         return DryRun(None, not_ready("failover-refused", evidence, remedy, primary))
-    crash = replace(crash, steps=())  # Thousands of results are kept.
-    if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # The two cases differ only in the loss.
-        return DryRun(crash)
+    worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
+    loss = crash.loss
+    for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
+        if weakness.harm is Harm.WRITE_LOST:
+            loss = Loss(LossState.UNKNOWN, proof=weakness.text)
+    return DryRun(replace(crash, steps=(), loss=loss), worst.silence, worst)  # Thousands of results are kept.
+
+
+def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, known: WorstCases | None) -> WorstCases:
+    cluster = ReplicaSet.of(situation)
+    inputs = (
+        (crash.chosen, crash.lost_replicas, crash.loss.state, cluster.failed.semi_sync.clients),
+        {candidate.instance: candidate.refusal for candidate in crash.candidates},
+        [(replica.purged_gtid_set, replica.fails_writes, cluster.is_slow(replica)) for replica in cluster.replicas],
+    )
+    if known is not None and known.inputs == inputs:
+        return known
+    found = weaknesses(cluster) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
+    return WorstCases(inputs, found, _silence_problem(situation, side_effects))
+
+
+def _silence_problem(situation: Situation, side_effects: SideEffects) -> Condition | None:
+    if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # It differs from a crash only in the loss.
+        return None
     silence = plan(situation, side_effects, until_writable=True, hangs=True)
     if silence.chosen is not None:
-        return DryRun(crash)
+        return None
     evidence = f"a primary that hangs or is cut off would not be replaced: {silence.refusal_reason}"
     remedy = "set a strict durability, require a fence by a hook, or relax the loss rule"
-    return DryRun(crash, not_ready("silent-primary-refused", evidence, remedy, primary))
+    return not_ready("silent-primary-refused", evidence, remedy, situation.failed)
 
 
-def _levelled(situation: Situation) -> Iterator[Instance]:
-    """Yield the connected replicas as if they had been read at the same moment.
-
-    Under load, the one that was read last seems to be seconds ahead. `Replicating` reports one that really is behind.
-    """
-    connected = [
-        (replica, channel)
-        for replica in situation.direct_replicas
-        if replica.reading.last_check_valid and replica.flavor is situation.primary.flavor
-        if (channel := channel_from(replica, situation.failed)) and channel.io_state is ThreadState.ON
-    ]
-    positions = dict.fromkeys(channel.read_position for _, channel in connected if channel.read_position)
-    if len(positions) < 2:
-        return
-    newest = reduce(lambda first, second: first if first.follows(second) else second, positions)
-    sets = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
-    received = difference(situation.primary.flavor, sets)
-    for replica, channel in connected:
-        level = altered(channel, read_position=newest, received_gtid_set=received)
-        yield altered(replica, channels=tuple(level if other is channel else other for other in replica.channels))
+def _broken_promises(failover: Plan, found: Iterable[Weakness]) -> Iterator[Condition]:
+    for harm, server, text in found:
+        if harm in _REASONS and not (harm is Harm.REPLICA_LOST and server in failover.lost_replicas):
+            reason, remedy = _REASONS[harm]
+            yield not_ready(reason, text, remedy.format(primary=failover.failed, server=server), server)
 
 
 def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
@@ -114,8 +145,8 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
             evidence = f"a failover to {failover.chosen} would leave {replica.key} without a source: {why}"
-            remedy = f"`primacy preflight {failover.failed}` shows what to change; a downtime of the replica accepts it"
-            yield not_ready("replica-would-be-lost", evidence, remedy, replica.key)
+            reason, remedy = _REASONS[Harm.REPLICA_LOST]
+            yield not_ready(reason, evidence, remedy.format(primary=failover.failed), replica.key)
 
 
 def failover_ready(
@@ -146,6 +177,7 @@ def failover_ready(
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
         problems.append((dry_run and dry_run.refusal) or _NOT_REHEARSED)
     else:
+        problems += _broken_promises(dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
         problems += _lost_replicas(dry_run.plan, members)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a dry run promotes {dry_run.plan.chosen}" + (f"; {lost} could not replicate from it" if lost else "")

@@ -26,8 +26,6 @@ class Refusal(enum.Enum):
     NO_BINLOG = "no_binlog"
     NO_LOG_REPLICA_UPDATES = "no_log_replica_updates"
     MUST_NOT = "must_not"
-    VERSION_TOO_HIGH = "version_too_high"
-    BINLOG_FORMAT_TOO_LARGE = "binlog_format_too_large"
     ERRANT_GTID = "errant_gtid"
     NO_GTID = "no_gtid"
     APPLIER_FAILED = "applier_failed"
@@ -42,6 +40,11 @@ class Refusal(enum.Enum):
     LOSS = "loss"
     NOT_REPLICATING = "not_replicating"
     FILTERS_DIFFER = "filters_differ"
+
+    @property
+    def is_veto(self) -> bool:
+        """Whether a limit of the policy rules out a replica that is otherwise fit."""
+        return self in (Refusal.OTHER_DATA_CENTER, Refusal.OTHER_REGION, Refusal.LAGGING, Refusal.APPLIER_BEHIND)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from services.recovery.core.candidates.promotion_choice import PREFERRED, near
-from services.recovery.core.candidates.ranking import choose_candidate, ranked, why_banned, why_diverged, why_no_source
+from services.recovery.core.candidates.choice import PREFERRED, choose_source, near, ranked
+from services.recovery.core.candidates.eligibility import why_banned, why_no_source
+from services.recovery.core.candidates.outcome import why_diverged
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -172,14 +173,13 @@ def _regroup(situation: Situation, moves: Moves) -> InstanceKey | None:
     """Re-point the remaining replicas to the best of them; return it if no other server was chosen before."""
     if len(moves.left) < 2:
         return None  # Orchestrator counts a single replica as its own leader, but no replica would replicate from it.
-    choice = choose_candidate(situation.primary, moves.left, situation.policy)
-    if choice.chosen is None or not choice.regular:
+    best = choose_source(situation.primary, moves.left, situation.policy).best
+    if best is None:
         return None
-    leader = choice.chosen
-    for follower in choice.followers:
-        moves.sources[follower.key] = leader.key
+    leader = best.candidate
+    moves.sources.update(best.sources)
     moves.left = [replica for replica in moves.left if replica.key not in moves.sources]
-    moves.why_not.update(choice.lost)
+    moves.why_not.update(best.lost)
     ahead = any(
         not why_not_replicate_from(replica, leader, situation.policy) for replica in moves.left if replica is not leader
     )

@@ -9,29 +9,20 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.candidates.promotion_choice import veto
-from services.recovery.core.candidates.ranking import (
-    Choice,
-    choose_candidate,
-    ranked,
-    why_banned,
-    why_broken,
-    why_lost,
-    why_no_source,
-)
+from services.recovery.core.candidates.choice import Choice, choose, explain
+from services.recovery.core.candidates.eligibility import loss_veto, veto, why_banned, why_broken, why_no_source
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.model.plan import (
-    CandidateVerdict,
     Loss,
     LossState,
     Plan,
     PlanRefusal,
-    PromotionCandidate,
     Refusal,
 )
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.plan.failover import plan_adoption, plan_failover, refused
 from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of
-from services.recovery.core.replicate_from import configured_delay, why_not_replicate_from
+from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -102,22 +93,23 @@ def why_not_forced(situation: Situation) -> Obstacle | None:
 
 def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
-    choice = choose_candidate(situation.primary, situation.replicas, situation.policy)
+    choice = choose(ReplicaSet(situation.primary, situation.replicas, situation.policy, is_switchover=True))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
     obstacle = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
     if partner is not None:
         obstacle = obstacle or _why_not_in_pair(situation, partner)
         situation = replace(situation, target=partner.key)
     if obstacle is not None:
-        return refused(situation, choice.candidates, *obstacle)
+        return refused(situation, explain(choice, choice.best), *obstacle)
     targets, obstacle = _targets(situation, choice)
     for target in targets:
-        problem = _why_not_to(situation, choice, target) or _why_siblings_stay(situation, choice, target)
-        if problem is None:
-            return _plan(situation, choice, target)
+        if (problem := _why_not_to(situation, choice, target)) is None:
+            result = _outcome(situation, choice, target)
+            if (problem := _why_siblings_stay(situation, result)) is None:
+                return _plan(situation, choice, result)
         obstacle = obstacle or problem  # The reason for the best replica is the most useful one.
     assert obstacle is not None
-    return refused(situation, choice.candidates, *obstacle)
+    return refused(situation, explain(choice, choice.best), *obstacle)
 
 
 def _why_not_in_pair(situation: Situation, partner: Instance) -> Obstacle | None:
@@ -159,12 +151,16 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
     if not situation.any_target:
         reason = f"{situation.failed} has {len(replicas)} replicas: name one, or let primacy choose the best"
         return (), (PlanRefusal.TARGET_NOT_INDICATED, reason)
-    if not choice.regular:
-        return (), (PlanRefusal.TARGET_NOT_DEDUCIBLE, "no replica can be promoted without losing others")
-    eligible = [replica for replica in choice.ordered if replica.key not in choice.refusals]
-    # The same preferences as in a failover apply.
-    wanted = plan_failover(replace(situation, kind=RecoveryKind.DEAD_PRIMARY)).chosen
-    return tuple(sorted(eligible, key=lambda replica: replica.key != wanted)), None
+    best = choice.best and choice.best.candidate.key
+    allowed = (
+        replica
+        for replica in choice.ordered
+        if (replica.key not in choice.refusals or choice.refusals[replica.key][0].is_veto)
+        and not why_no_source(replica)
+    )
+    targets = tuple(sorted(allowed, key=lambda replica: replica.key != best))
+    reason = "no replica can be promoted without losing others"
+    return targets, None if targets else (PlanRefusal.TARGET_NOT_DEDUCIBLE, reason)
 
 
 def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
@@ -172,9 +168,9 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     if banned is not None:
         return PlanRefusal.TARGET_BANNED, f"{target.key} is never promoted: {banned[1]}"
     positions = _all_by_position(choice, target)
-    broken = why_broken(target, situation.failed, None if positions else choice.field.flavor)
+    broken = why_broken(target, situation.failed, None if positions else choice.cluster.flavor)
     if broken is not None:
-        mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.field.by_gtid
+        mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.cluster.by_gtid
         remedy = f", as other replicas do: `primacy replication gtid {target.key} on`" if mixed else ""
         return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
     without = why_no_source(target)
@@ -185,10 +181,20 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obsta
     mismatch = _why_other_source(situation, target)
     if mismatch:
         return PlanRefusal.TARGET_SOURCE_MISMATCH, mismatch
-    far = veto(target, situation.primary, situation.failed, NO_LOSS, situation.policy)
-    if far is not None:
-        return PlanRefusal.VETO, f"{target.key} would be promoted, but {far[1]}"
+    if has_filters(target) and choice.cluster.has_unfiltered:
+        reason = "its replication filters exclude some changes that other replicas have"
+        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
+    policy = situation.policy
+    if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(_loss(target), policy):
+        return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
     return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
+
+
+def _loss(target: Instance) -> Loss:
+    if has_filters(target):
+        reason = f"the replication filters of {target.key} exclude some changes whose GTIDs it has"
+        return Loss(LossState.UNKNOWN, "", reason)
+    return NO_LOSS
 
 
 def _all_by_position(choice: Choice, target: Instance) -> bool:
@@ -196,8 +202,8 @@ def _all_by_position(choice: Choice, target: Instance) -> bool:
 
     Then all of them can continue from the replica's position once it has everything that the primary has.
     """
-    field = choice.field
-    return not field.by_gtid and target.flavor is field.flavor and by_position(target, field.failed.key)
+    cluster = choice.cluster
+    return not cluster.by_gtid and target.flavor is cluster.flavor and by_position(target, cluster.failed.key)
 
 
 def _why_other_source(situation: Situation, target: Instance) -> str:
@@ -222,14 +228,13 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named
     return None
 
 
-def _siblings(situation: Situation, choice: Choice, target: Instance) -> dict[str, list[tuple[Instance, str]]]:
-    """Return the siblings that can replicate from the target, and those that cannot, with the reason."""
-    fates = [
-        (replica, why_lost(replica, target, choice.field, caught_up=True) or _why_not_there(situation, choice, replica))
-        for replica in situation.replicas
-        if replica is not target
-    ]
-    return {"follow": [fate for fate in fates if not fate[1]], "stay": [fate for fate in fates if fate[1]]}
+def _outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
+    """Return the outcome of a switchover, in which siblings without GTID must also reach the final position."""
+    result = outcome(choice.cluster, target)
+    followers = (replica for replica in situation.replicas if replica.key in result.sources)
+    late = {replica.key: why for replica in followers if (why := _why_not_there(situation, choice, replica))}
+    sources = {key: source for key, source in result.sources.items() if key not in late}
+    return replace(result, sources=sources, lost={**result.lost, **late})
 
 
 def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> str:
@@ -238,7 +243,7 @@ def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> s
     It continues reading from the old primary while the target is already writable, but its wait has the same limit as
     the target's.
     """
-    if choice.field.by_gtid:
+    if choice.cluster.by_gtid:
         return ""
     if not replica.replicating:
         return "it does not replicate, and without GTID it must have all changes first"
@@ -252,42 +257,24 @@ def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> s
     return lagging[1] if lagging is not None else ""
 
 
-def _why_siblings_stay(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
-    stay = [(sibling, why) for sibling, why in _siblings(situation, choice, target)["stay"] if sibling.downtime is None]
+def _why_siblings_stay(situation: Situation, result: Outcome) -> Obstacle | None:
+    stay = [sibling.key for sibling in situation.replicas if sibling.key in result.lost and sibling.downtime is None]
     if not stay:
         return None
-    reasons = "; ".join(f"{sibling.key}: {why}" for sibling, why in stay)
-    reason = f"replicas could not replicate from {target.key} ({reasons}); correct this, or put them in downtime"
-    return PlanRefusal.SIBLINGS_NOT_RELOCATED, reason
+    reasons = "; ".join(f"{key}: {result.lost[key]}" for key in stay)
+    reason = f"replicas could not replicate from {result.candidate.key} ({reasons})"
+    return PlanRefusal.SIBLINGS_NOT_RELOCATED, f"{reason}; correct this, or put them in downtime"
 
 
-def _plan(situation: Situation, choice: Choice, target: Instance) -> Plan:
-    primary, failed = situation.primary, situation.failed
-    siblings = _siblings(situation, choice, target)
-    back = why_not_replicate_from(primary, target, situation.policy, promoted=True)
+def _plan(situation: Situation, choice: Choice, result: Outcome) -> Plan:
+    target, failed = result.candidate, situation.failed
+    back = why_not_replicate_from(situation.primary, target, situation.policy, promoted=True)
     returns = situation.start_replication and not back
-    followers = sorted(sibling.key for sibling, _ in siblings["follow"])
-    lost = [*(sibling for sibling, _ in siblings["stay"]), *([primary] if back else [])]
     return situation.plan(
         target.key,
         (),
-        NO_LOSS,
-        candidates=_listed(choice, target),
-        lost_replicas=tuple(sorted(sibling.key for sibling in lost)),
-        followers=tuple(sorted([*followers, failed] if returns else followers)),
-    )
-
-
-def _listed(choice: Choice, target: Instance) -> tuple[PromotionCandidate, ...]:
-    reason = "the target of the switchover"
-    entries = [
-        replace(candidate, verdict=CandidateVerdict.ELIGIBLE)
-        if candidate.verdict is CandidateVerdict.CHOSEN
-        else candidate
-        for candidate in choice.candidates
-        if candidate.instance != target.key
-    ]
-    taken = [candidate for candidate in choice.candidates if candidate.instance == target.key]
-    return ranked(
-        [*(replace(e, verdict=CandidateVerdict.CHOSEN, refusal=None, reason=reason) for e in taken), *entries]
+        _loss(target),
+        candidates=explain(choice, result, "the target of the switchover"),
+        lost_replicas=tuple(sorted([*result.lost, *([failed] if back else [])])),
+        followers=tuple(sorted([*result.sources, *([failed] if returns else [])])),
     )

@@ -15,6 +15,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.agents import why_cannot_fetch
+from services.recovery.core.candidates.outcome import only_in_relay_log
 from services.recovery.core.commands import ApplierResult, GuardResult, StepResult
 from services.recovery.core.model.plan import CandidateVerdict, Plan, PlanRefusal, PromotionCandidate
 from services.recovery.core.model.step import StepKind, StepState
@@ -219,11 +220,17 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
     promote, unfrozen = promotion_step(run, run.old_primary), _unfrozen(run)
 
     if successor.sources and not run.was_promoted(successor):
-        # The most advanced replica applies its relay log. A preferred one then fetches the rest from it.
-        # From a donor, whose relay log is lost, the candidate fetches what that has executed.
-        donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
-        first = run.server(interim) if interim and not donor else successor
-        fetch = catch_up_step(successor, run.recovery.source_before(successor.key), interim) if interim else None
+        # The donor applies its relay log, and the candidate fetches the rest from it. From a donor that is lost, it
+        # fetches what that has executed. The fetch deletes its own relay log, which the donor may be unable to replace.
+        source = run.recovery.source_before(successor.key)
+        lost_donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
+        first = run.server(interim) if interim and not lost_donor else successor
+        if first is not successor and only_in_relay_log(successor, source, first):
+            drained = yield from execute(drain_step(successor), longest=_time_left(run, run.recovery.candidates))
+            if not drained.done:
+                _note_undrained(run, setbacks, successor.key, drained)
+                return None
+        fetch = catch_up_step(successor, source, interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
         drained = yield from execute(
@@ -237,7 +244,7 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
         if isinstance(drained, ApplierResult) and drained.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
             run.update(promotion_position=drained.promotion_position)
-        target = donor.executed_gtid_set if donor else ""
+        target = lost_donor.executed_gtid_set if lost_donor else ""
         if fetch is not None and not (yield from execute(fetch, target=target)).done:
             setbacks.passed_over.add(successor.key)
             return None

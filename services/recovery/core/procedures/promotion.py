@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from services.recovery.core import sequences
+from services.recovery.core.candidates.outcome import only_in_relay_log
 from services.recovery.core.commands import ErrantResult, PromoteResult, PublishResult, StepResult
 from services.recovery.core.durability import before_writes, desired, enforced
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
@@ -21,6 +22,7 @@ from services.recovery.core.operations import (
     undo_of,
 )
 from services.recovery.core.plan.steps import (
+    drain_step,
     follow_step,
     how_to_protect,
     lost_steps,
@@ -244,7 +246,23 @@ def _followers(run: Run) -> list[InstanceKey]:
 
 
 def _repoint(run: Run, replicas: Sequence[InstanceKey]) -> Procedure[None]:
-    yield from _settle(run, [_repoint_step(run, key) for key in replicas])
+    """Re-point replicas. Those whose new source has purged a part of their relay log are last, and apply it first."""
+    waiting = [key for key in replicas if not run.is_done(StepKind.REPOINT, key) and _needs_relay_log(run, key)]
+    yield from _settle(run, [_repoint_step(run, key) for key in replicas if key not in waiting])
+    if not waiting:
+        return
+    drains = [drain_step(run.server(key)) for key in waiting]
+    results = yield Together(drains, longest=run.policy.reasonable_maintenance_lag)
+    for key, drained in zip(waiting, results, strict=True):
+        if not drained.done:
+            _record_lost(run, key, f"the new source has purged what is still in its relay log: {drained.error}")
+    yield from _settle(run, [_repoint_step(run, key) for key in waiting if key not in run.recovery.lost_replicas])
+
+
+def _needs_relay_log(run: Run, key: InstanceKey) -> bool:
+    recovery = run.recovery
+    source = run.server(recovery.source_after(key) or run.successor.key)
+    return bool(only_in_relay_log(run.server(key), recovery.source_before(key), source))
 
 
 def _repoint_step(run: Run, key: InstanceKey) -> Step:

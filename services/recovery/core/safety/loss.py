@@ -203,6 +203,15 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     return all_read and (is_compared or is_absent(situation.primary)) and not (has_filters(successor) or loss.gtid_set)
 
 
+def is_unacknowledged(loss: Loss) -> bool:
+    """Return whether the primary is proven not to have acknowledged any of the transactions of a loss."""
+    if loss.state is LossState.BOUNDED and loss.acknowledged.state is AcknowledgedState.BOUNDED:
+        for kind in (MysqlGtidSet, MariadbGtidSet):
+            with suppress(GtidFormatError):
+                return not common(kind.parse(loss.gtid_set), kind.parse(loss.acknowledged.gtid_set))
+    return False
+
+
 def _why_unproven(situation: Situation, successor: Instance) -> str:
     """Return why clients may lose more than the primary has acknowledged so far; empty = they cannot."""
     primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()

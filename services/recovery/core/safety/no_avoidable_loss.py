@@ -13,6 +13,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.recovery.core.candidates.outcome import why_no_donor
 from services.recovery.core.durability import is_confirmed_strict, is_disturbed
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.step import StepKind, StepState
@@ -22,17 +23,14 @@ from services.recovery.core.positions import (
     by_position,
     channel_from,
     executed,
-    has_own_transactions,
     held,
     missing,
-    purged,
     received,
     received_position,
     salvage,
     unapplied,
     without,
 )
-from services.recovery.core.replicate_from import has_filters, why_not_replicate_from
 from services.recovery.core.sequences import NOT_YET_KNOWN
 from services.recovery.core.situation import Situation, instance_of, read_from
 from services.shared.mysql.extra_transactions import newest_by_server
@@ -63,31 +61,22 @@ def donation(situation: Situation, target: Instance, holder: InstanceKey) -> Gti
     """Return the primary's transactions that a candidate lacks, and can fetch from the binary log of another replica.
 
     Only executed ones count, so the applier of that replica may have failed, be blocked or be delayed. A candidate
-    catches up once. The choice and the guard both ask this, so the guard demands nothing that a failover cannot do.
+    catches up once. The choice has the same rule for donors, so the guard demands nothing that a failover cannot do.
 
     Returns:
         None: the holder has executed nothing more, or cannot be a source of the candidate.
     """
-    donor, policy, has = instance_of(situation.snapshot, holder), situation.policy, executed(target)
+    donor, has = instance_of(situation.snapshot, holder), executed(target)
     if donor.sources != (situation.failed,) or not donor.reading.last_check_valid:
         return None
     if has is None or not without(executed(donor) or has, has):  # The usual case; the rest takes longer.
         return None
-    is_by_gtid = len(target.channels) == 1 and all(
-        channel.gtid_positioning for channel in (*target.channels, *donor.channels)
-    )
-    if not is_by_gtid or _has_tried_to_catch_up(situation, target):
-        return None
     was_candidate = any(step.state is not StepState.SKIPPED for step in situation.steps_on(donor, StepKind.PROMOTE))
-    if holder in policy.hands_off or was_candidate or has_filters(donor):
+    if was_candidate or _has_tried_to_catch_up(situation, target):
         return None
-    # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
-    if policy.banned(donor) and (donor.errant_gtid_set or has_own_transactions(donor, situation.primary)):
+    if why_no_donor(donor, target, situation.primary, situation.policy):
         return None
-    # A delay does not matter: the candidate fetches only what is already in the binary log.
-    as_it_is = replace(donor, channels=(replace(donor.channels[0], received_gtid_set="", sql_delay=timedelta()),))
-    if why_not_replicate_from(target, as_it_is, policy) or without(purged(donor) or has, has):
-        return None
+    as_it_is = replace(donor, channels=(replace(donor.channels[0], received_gtid_set=""),))
     return _lacking(target, as_it_is, situation.primary, situation.cluster)
 
 

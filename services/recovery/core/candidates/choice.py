@@ -1,0 +1,288 @@
+"""Chooses the replica whose promotion has the best outcome, and explains the choice. Pure.
+
+`_Cost` is the order. See `docs/concepts/choice.md`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from types import MappingProxyType
+from typing import Final, NamedTuple
+
+from services.recovery.core.candidates.eligibility import (
+    Veto,
+    is_same_site,
+    veto,
+    why_banned,
+    why_broken,
+    why_no_source,
+)
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.positions import backlog, missing, received_position, union_all
+from services.recovery.core.replicate_from import binlog_format_rank, configured_delay, has_filters
+from services.recovery.core.situation import read_from
+from services.shared.mysql.gtid import GtidSet
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
+
+PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
+
+
+class _Cost(NamedTuple):
+    """The order of outcomes: smaller is better, and each field only breaks the ties of the previous ones.
+
+    Attributes:
+        is_partial: Its filters exclude changes that another replica has, so its GTIDs understate the loss.
+        is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
+        is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
+    """
+
+    is_partial: bool
+    is_delayed: bool
+    behind: int
+    commits_wait: bool
+    is_alone: bool
+    rule: tuple[int, bool]
+    is_indirect: bool
+    lost_count: int
+    is_slow: bool
+    ties: tuple[object, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The assessed replicas of a primary.
+
+    Attributes:
+        best: The outcome of the replica to promote; None: none may be promoted.
+        ordered: All direct replicas, the most promising first, whether they may be promoted or not.
+        refusals: Those that may not be promoted.
+    """
+
+    cluster: ReplicaSet
+    best: Outcome | None
+    ordered: Sequence[Instance]
+    refusals: Mapping[InstanceKey, Veto]
+
+
+def choose(
+    cluster: ReplicaSet, excluded: Mapping[InstanceKey, str] = MappingProxyType({}), *, is_requested: bool = False
+) -> Choice:
+    """Return the choice among the replicas of a primary.
+
+    Args:
+        excluded: Replicas whose promotion has failed, with the reason.
+        is_requested: An operator has requested the promotion. If nothing else is left, a replica with several sources
+            is then promoted, which ends its replication from the others.
+    """
+    refusals = {replica.key: why for replica in cluster.replicas if (why := _refusal(cluster, replica, excluded))}
+    candidates = [replica for replica in cluster.replicas if replica.key not in refusals]
+    candidates += (replica for replica in cluster.indirect if _is_candidate(cluster, replica, refusals, excluded))
+    if is_requested and not candidates:
+        overridden = {key for key, (refusal, _) in refusals.items() if refusal is Refusal.MULTI_SOURCE}
+        candidates = [
+            replica
+            for replica in cluster.replicas
+            if replica.key in overridden and replica.key not in excluded and not cluster.policy.banned(replica)
+        ]
+    bounds = {replica.key: _least_cost(cluster, replica) for replica in (*cluster.replicas, *candidates)}
+
+    # An outcome takes a comparison with every other replica. Most often, the first one is as good as it can be.
+    best: tuple[_Cost, Outcome] | None = None
+    for candidate in sorted(candidates, key=lambda replica: bounds[replica.key]):
+        if best is not None and best[0] <= bounds[candidate.key]:
+            break
+        result = outcome(cluster, candidate)
+        cost = _cost(cluster, result, bounds[candidate.key])
+        if best is None or cost < best[0]:
+            best = cost, result
+    ordered = sorted(cluster.replicas, key=lambda replica: bounds[replica.key])
+    return Choice(cluster, best and best[1], ordered, refusals)
+
+
+def choose_source(source: Instance, replicas: Sequence[Instance], policy: PlanningPolicy) -> Choice:
+    """Return the choice of a replica that stays one, and becomes the source of its siblings with what it has."""
+    keys = frozenset(replica.key for replica in replicas)
+    return choose(ReplicaSet(source, replicas, policy, without_donor=keys, promotes=False))
+
+
+def _refusal(cluster: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]) -> Veto | None:
+    """Return why a replica may not be promoted; None if it may."""
+    source = read_from(replica, cluster.failed.key)
+    if replica.key in excluded and replica.reading.last_check_valid:
+        return Refusal.MUST_NOT, excluded[replica.key]
+    if replica.key in cluster.stuck:
+        return Refusal.APPLIER_FAILED, cluster.stuck[replica.key]
+    if broken := why_broken(replica, source, cluster.flavor if cluster.by_gtid else None):
+        return broken
+    if replica.key in cluster.holdings and cluster.behind(replica) is None:
+        return Refusal.POSITION_UNKNOWN, "its position could not be read"
+    if banned := why_banned(replica, cluster.policy):
+        return banned
+    return veto(replica, cluster.failed, source, cluster.policy) if cluster.promotes else why_no_source(replica)
+
+
+def _is_candidate(
+    cluster: ReplicaSet, indirect: Instance, refusals: Mapping[InstanceKey, Veto], excluded: Mapping[InstanceKey, str]
+) -> bool:
+    """Return whether the replica of a direct replica may be promoted, after it has got everything from that one."""
+    if not cluster.by_gtid or indirect.key in cluster.without_donor or _refusal(cluster, indirect, excluded):
+        return False
+    source = next(replica for replica in cluster.replicas if replica.key in indirect.sources)
+    is_usable = source.key not in refusals or refusals[source.key][0].is_veto
+    return is_usable and not (why_no_source(source) or has_filters(source) or configured_delay(source))
+
+
+def _least_cost(cluster: ReplicaSet, replica: Instance) -> _Cost:
+    """Return the cost of a replica if it lost nothing, and every reachable replica could follow it."""
+    failed, rule, delay = cluster.failed, replica.promotion_rule, configured_delay(replica)
+    holding, is_slow = cluster.holdings.get(replica.key), cluster.is_slow(replica)
+    is_delayed = delay > (cluster.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
+    if is_delayed:
+        rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
+    elif is_slow and rule in PREFERRED:
+        rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
+    behind = cluster.behind(replica) if holding is not None else 0
+    return _Cost(
+        is_partial=bool(has_filters(replica)) and cluster.has_unfiltered,
+        is_delayed=is_delayed and not cluster.is_worth_waiting_for(replica),
+        behind=0,
+        commits_wait=False,
+        is_alone=False,
+        rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
+        is_indirect=holding is None,
+        lost_count=0,
+        is_slow=is_slow,
+        ties=(
+            (behind is None, behind or 0),
+            not (replica.log_bin and replica.log_replica_updates),
+            replica.version_numbers,
+            binlog_format_rank(replica),
+            not is_same_site(replica.data_center, failed.data_center),
+            bool(holding.errant if holding is not None else replica.errant_gtid_set),
+            replica.promotion_rule.value,
+            replica.downtime is not None,
+            backlog(replica, failed.key),
+            replica.key,
+        ),
+    )
+
+
+def _cost(cluster: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
+    lost_count = len(result.lost) - (len(cluster.replicas) - len(cluster.reachable))
+    has_own_replicas = any(result.candidate.key in replica.sources for replica in cluster.indirect)
+    return least._replace(
+        behind=result.behind,
+        commits_wait=bool(result.why_commits_wait),
+        is_alone=bool(lost_count) and not result.sources and not has_own_replicas,
+        lost_count=lost_count,
+        is_slow=result.is_slow,
+    )
+
+
+def near(one: Instance, other: Instance) -> bool:
+    """Return whether two instances have the same labels for data centre and environment; only for preferences."""
+    return one.data_center == other.data_center and one.environment == other.environment
+
+
+# The explanation.
+
+
+def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tuple[PromotionCandidate, ...]:
+    """Return the entry of each replica for a plan: the chosen one first, refused ones last.
+
+    Args:
+        why_chosen: The reason, if it is not that this outcome is the best.
+    """
+    cluster = choice.cluster
+    known = (holding.replicated for holding in cluster.holdings.values() if holding.replicated is not None)
+    newest = union_all(cluster.flavor, dict.fromkeys(known))
+    entries = []
+    if chosen is not None:
+        reason = why_chosen or _why_best(choice, chosen, newest)
+        if chosen.donor is not None:
+            donor = chosen.donor.key
+            how = f"from {donor}" if donor in chosen.sources else f"with what {donor} has executed"
+            reason += f"; catches up {how}"
+        entries.append(_entry(cluster, chosen.candidate, newest, CandidateVerdict.CHOSEN, reason))
+    for replica in choice.ordered:
+        if chosen is None or replica.key != chosen.candidate.key:
+            entries.append(_other_entry(choice, chosen, replica, newest))
+    return ranked(entries)
+
+
+def _why_best(choice: Choice, chosen: Outcome, newest: GtidSet) -> str:
+    cluster, candidate = choice.cluster, chosen.candidate
+    why = "it is preferred" if candidate.promotion_rule in PREFERRED else "first in order"
+    waits = f"; commits wait afterwards: {chosen.why_commits_wait}" if chosen.why_commits_wait else ""
+    return f"{_describe(cluster, candidate, newest)}; {why}{waits}"
+
+
+def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, newest: GtidSet) -> PromotionCandidate:
+    refusal, reason = choice.refusals.get(replica.key, (None, ""))
+    verdict = CandidateVerdict.ELIGIBLE if refusal is None else CandidateVerdict.REFUSED
+    reason = reason or _describe(choice.cluster, replica, newest)
+    source = None
+    if chosen is not None:
+        if chosen.donor is not None and chosen.donor.key == replica.key:
+            reason += f"; {chosen.candidate.key} catches up from it and is promoted instead"
+        elif refusal is None:
+            reason += "; another replica is preferred"
+        if replica.key in chosen.lost and refusal is not Refusal.UNREACHABLE:
+            reason += f"; lost: {chosen.lost[replica.key]}"
+        if chosen.sources.get(replica.key) != chosen.candidate.key:
+            source = chosen.sources.get(replica.key)
+    return _entry(choice.cluster, replica, newest, verdict, reason, refusal, source)
+
+
+def _describe(cluster: ReplicaSet, replica: Instance, newest: GtidSet) -> str:
+    holding = cluster.holdings.get(replica.key)
+    if holding is None:
+        return f"replicates from {replica.sources[0]}"
+    if not cluster.by_gtid:
+        where = received_position(replica, cluster.failed.key)
+        facts = [f"received up to {where.file}:{where.position}" if where is not None else "its position is not known"]
+    else:
+        lacks = holding.everything is not None and missing(newest, holding.everything)
+        facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
+    if holding.errant:
+        facts.append(f"has errant transactions that {cluster.failed.key} never had: {holding.errant}")
+    if has_filters(replica) and cluster.has_unfiltered:
+        facts.append("its replication filters exclude some changes")
+    if no_source := why_no_source(replica):
+        facts.append(no_source[1])
+    return "; ".join(facts)
+
+
+def _entry(
+    cluster: ReplicaSet,
+    replica: Instance,
+    newest: GtidSet,
+    verdict: CandidateVerdict,
+    reason: str,
+    refusal: Refusal | None = None,
+    source: InstanceKey | None = None,
+) -> PromotionCandidate:
+    holding = cluster.holdings.get(replica.key)
+    has = holding.everything if holding is not None else None
+    sets = ("", "") if has is None else (str(has), str(missing(newest, has)))
+    return PromotionCandidate(replica.key, verdict, 0, refusal, reason, *sets, source)
+
+
+def ranked(entries: Iterable[PromotionCandidate]) -> tuple[PromotionCandidate, ...]:
+    """Return candidates with the chosen one first, the refused ones last, and their ranks."""
+    kept = sorted(
+        entries,
+        key=lambda candidate: (
+            candidate.verdict is not CandidateVerdict.CHOSEN,
+            candidate.verdict is CandidateVerdict.REFUSED,
+        ),
+    )
+    return tuple(
+        replace(candidate, rank=0 if candidate.verdict is CandidateVerdict.REFUSED else place)
+        for place, candidate in enumerate(kept, start=1)
+    )

@@ -1,0 +1,146 @@
+"""What rules a replica out as the new primary: its own state, or policy. Pure.
+
+Nothing here compares replicas. Whatever only makes one promotion worse than another is part of its outcome.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core.model.plan import Loss, LossState, Refusal
+from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.positions import applied_all, channel_from, lag_at_failure
+from services.recovery.core.situation import silence
+from services.shared.registry.policy import LossRule
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+
+Veto = tuple[Refusal, str]
+"""The code of a refusal, and its reason as a sentence."""
+
+_APPLIER_KILLED: Final = 1756
+"""MySQL leaves this error on a parallel applier that was killed, as a failover does to one that waits for the rest of a
+transaction. The transaction is rolled back, so the applier is merely stopped."""
+
+
+def why_applier_failed(replica: Instance, source: InstanceKey) -> str:
+    channel = channel_from(replica, source)
+    if channel is None or channel.sql_errno in (0, _APPLIER_KILLED) or channel.sql_state is ThreadState.ON:
+        return ""
+    return f"its applier stopped with error {channel.sql_errno}"
+
+
+def why_no_gtid(replica: Instance, source: InstanceKey, flavor: Flavor) -> str:
+    """Return why a replica cannot change its source by GTID; empty if it can."""
+    if replica.flavor is not flavor:
+        return "its GTIDs are of a different flavor than the primary's"
+    channel = channel_from(replica, source)
+    if channel is not None and not channel.gtid_positioning:
+        return "it does not use GTID auto-positioning"
+    # A server refuses GTID auto-positioning with another gtid_mode; an unread mode cannot contradict it.
+    if flavor is Flavor.MYSQL and replica.gtid_mode.upper() not in ("", "ON", "ON_PERMISSIVE"):
+        return f"its gtid_mode is {replica.gtid_mode}"
+    return ""
+
+
+def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> Veto | None:
+    """Return why the state of a replica prevents its promotion; None if it does not.
+
+    Args:
+        flavor: GTID flavor of the failed primary; None: replicas do not use GTID auto-positioning.
+    """
+    if silent := silence(replica):
+        return Refusal.UNREACHABLE, f"it {silent}"
+    if flavor is not None and (no_gtid := why_no_gtid(replica, source, flavor)):
+        return Refusal.NO_GTID, no_gtid
+    if applier_failed := why_applier_failed(replica, source):
+        return Refusal.APPLIER_FAILED, applier_failed
+    return (Refusal.MULTI_SOURCE, "it also replicates from another source") if len(replica.channels) > 1 else None
+
+
+def why_banned(replica: Instance, policy: PlanningPolicy) -> Veto | None:
+    """Return why a replica is never promoted; None if it may be."""
+    reason = policy.banned(replica)
+    if not reason:
+        return None
+    by_rule = replica.promotion_rule is PromotionRule.MUST_NOT
+    return Refusal.MUST_NOT if by_rule else Refusal.IGNORED_HOST, reason
+
+
+def why_no_source(replica: Instance) -> Veto | None:
+    """Return why the binary log of a replica lacks the transactions that it has applied; None if it has them."""
+    if not replica.log_bin:
+        return Refusal.NO_BINLOG, "its binary log is off"
+    if not replica.log_replica_updates:
+        return Refusal.NO_LOG_REPLICA_UPDATES, "its log_replica_updates is off"
+    return None
+
+
+def veto(replica: Instance, failed: Instance, source: InstanceKey, policy: PlanningPolicy) -> Veto | None:
+    """Return the setting that forbids a promotion because of location, lag or backlog; None if there is none."""
+    return (
+        location_veto(replica, failed, policy)
+        or _lag_veto(replica, failed, source, policy)
+        or _applier_veto(replica, source, policy)
+    )
+
+
+def location_veto(replica: Instance, failed: Instance, policy: PlanningPolicy) -> Veto | None:
+    """Return the veto for a replica that is not known to be where policy requires: two unknown sites may differ."""
+    if policy.prevent_cross_data_center and not is_same_site(replica.data_center, failed.data_center):
+        where = f"it is in data centre {replica.data_center or '(unknown)'}"
+        reason = f"{where}, {failed.key} in {failed.data_center or '(unknown)'}, and prevent_cross_data_center is set"
+        return Refusal.OTHER_DATA_CENTER, reason
+    if policy.prevent_cross_region and not is_same_site(replica.region, failed.region):
+        where = f"it is in region {replica.region or '(unknown)'}"
+        reason = f"{where}, {failed.key} in {failed.region or '(unknown)'}, and prevent_cross_region is set"
+        return Refusal.OTHER_REGION, reason
+    return None
+
+
+def is_same_site(one: str, other: str) -> bool:
+    return bool(one) and one == other
+
+
+def _lag_veto(replica: Instance, failed: Instance, source: InstanceKey, policy: PlanningPolicy) -> Veto | None:
+    """Return the veto for a lag at or above the limit; an unknown lag is accepted only without unapplied changes."""
+    limit = policy.fail_promotion_on_lag
+    if limit is None:
+        return None
+    lag = lag_at_failure(replica, failed, source)
+    limit_text = f"fail_promotion_on_lag is {limit.total_seconds():g} s"
+    if lag is not None and lag >= limit:
+        return Refusal.LAGGING, f"it lagged {lag.total_seconds():g} s when the primary was last seen, and {limit_text}"
+    if lag is None and not applied_all(replica, source):
+        return Refusal.LAGGING, f"its lag is unknown and it has not applied its relay log, and {limit_text}"
+    return None
+
+
+def _applier_veto(replica: Instance, source: InstanceKey, policy: PlanningPolicy) -> Veto | None:
+    if not policy.fail_promotion_if_applier_behind or applied_all(replica, source):
+        return None
+    reason = "it has not applied its relay log, and fail_promotion_if_applier_behind is set"
+    return Refusal.APPLIER_BEHIND, reason
+
+
+def loss_veto(loss: Loss, policy: PlanningPolicy) -> Veto | None:
+    """Return the veto for a loss that is larger, or less certain, than the durability setting allows."""
+    lost, limit = loss.transaction_count, policy.max_lost_transactions
+    match policy.loss_rule:
+        case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
+            rule = "durability is strict: lower it to accept that" if policy.is_strict else "loss_rule is lossless"
+            return Refusal.LOSS, f"a loss of transactions cannot be excluded ({loss.proof}), and {rule}"
+        case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
+            return (
+                Refusal.LOSS,
+                f"the number of lost transactions is not known ({loss.proof}), and loss_rule is bounded",
+            )
+        case LossRule.BOUNDED if (
+            loss.state is LossState.BOUNDED and limit is not None and (lost is None or lost > limit)
+        ):
+            many = "an unknown number of" if lost is None else lost
+            return Refusal.LOSS, f"{many} transactions would be lost, and loss_rule is bounded to {limit}"
+        case _:
+            return None

@@ -1,0 +1,439 @@
+"""What the promotion of a replica would lead to. Pure.
+
+`outcome` answers that for the choice of a new primary, for a switchover and for the rehearsal. Durability uses the same
+rules to decide which replicas acknowledge. See `docs/concepts/choice.md`.
+
+Replicas are compared by the transactions that they have *received*: as GTID sets, or by file and offset if they do not
+use GTID auto-positioning.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import cached_property
+
+from services.recovery.core.candidates.eligibility import (
+    location_veto,
+    veto,
+    why_applier_failed,
+    why_no_gtid,
+    why_no_source,
+)
+from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
+from services.recovery.core.positions import (
+    Held,
+    applied_all,
+    common,
+    empty_set,
+    executed,
+    has_own_transactions,
+    held,
+    lag_of,
+    missing,
+    purged,
+    received,
+    received_position,
+    unapplied,
+    union,
+    union_all,
+    without,
+)
+from services.recovery.core.replicate_from import configured_delay, filters_of, has_filters, why_not_replicate_from
+from services.recovery.core.situation import Situation, read_from
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
+from services.shared.registry.durability import is_remote, may_acknowledge
+from services.shared.registry.policy import Durability, LossRule
+from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from services.shared.topology.value import altered
+
+
+@dataclass(frozen=True)
+class ReplicaSet:
+    """A primary that is to be replaced, and its replicas.
+
+    Attributes:
+        replicas: All direct replicas, reachable or not.
+        indirect: The replicas of those.
+        stuck: Replicas that do not apply their relay log, with the reason.
+        without_donor: Replicas that do not fetch from another one, for example because that has failed before.
+        is_switchover: The candidate first gets everything from the primary itself.
+        promotes: False: the candidate stays a replica, and only becomes the source of the others.
+    """
+
+    failed: Instance
+    replicas: Sequence[Instance]
+    policy: PlanningPolicy = DEFAULT_POLICY
+    indirect: Sequence[Instance] = ()
+    stuck: Mapping[InstanceKey, str] = field(default_factory=dict)
+    without_donor: frozenset[InstanceKey] = frozenset()
+    is_switchover: bool = False
+    promotes: bool = True
+
+    @classmethod
+    def of(cls, situation: Situation) -> ReplicaSet:
+        replicas = situation.replicas
+        direct = {situation.failed, *(replica.key for replica in replicas)}
+        below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
+        indirect = [server for server in below if server.key not in direct]
+        return cls(situation.primary, replicas, situation.policy, indirect, situation.stuck, situation.passed_over)
+
+    @cached_property
+    def flavor(self) -> Flavor:
+        flavors = (replica.flavor for replica in self.replicas if replica.flavor is not None)
+        return self.failed.flavor or next((flavor for flavor, _ in Counter(flavors).most_common(1)), Flavor.MYSQL)
+
+    @cached_property
+    def reachable(self) -> Sequence[Instance]:
+        return [replica for replica in self.replicas if replica.reading.last_check_valid]
+
+    @cached_property
+    def by_gtid(self) -> bool:
+        """Whether any reachable replica uses GTID auto-positioning, so that it can change its source at any point."""
+        reachable = self.reachable
+        return not reachable or any(not why_no_gtid(replica, self.failed.key, self.flavor) for replica in reachable)
+
+    @cached_property
+    def holdings(self) -> Mapping[InstanceKey, Held]:
+        """The transactions of each direct replica."""
+        replicas, failed = self.replicas, self.failed
+        uuids = [replica.server_uuid for replica in replicas]
+        several = any(len(replica.channels) > 1 for replica in replicas)  # Only these are compared with the others.
+        known = [received(replica, failed.key) for replica in replicas if len(replica.channels) == 1] if several else ()
+        return {
+            replica.key: held(replica, failed, uuids, known) if replica.flavor is self.flavor else Held(None, None)
+            for replica in replicas
+        }
+
+    @cached_property
+    def histories(self) -> Mapping[InstanceKey, GtidSet]:
+        """The transactions of the primary on each reachable replica whose position is known."""
+        histories = {}
+        for replica in self.reachable:
+            holding = self.holdings[replica.key]
+            if holding.replicated is None:
+                continue
+            histories[replica.key] = holding.replicated
+            if holding.errant and isinstance(holding.everything, MysqlGtidSet):
+                # Discovery reports the transactions that a primary lost in a crash as errant.
+                written = holding.everything.only_uuids(filter(None, [self.failed.server_uuid]))
+                histories[replica.key] = union(holding.replicated, written)
+        return histories
+
+    @cached_property
+    def available(self) -> GtidSet:
+        """All transactions of the primary that reachable replicas have."""
+        return union_all(self.flavor, dict.fromkeys(self.histories.values()))
+
+    @cached_property
+    def has_unfiltered(self) -> bool:
+        return any(has_filters(replica) is False for replica in self.replicas)
+
+    def behind(self, replica: Instance) -> int | None:
+        """Return how far a direct replica is behind the most advanced one; None = unknown.
+
+        The unit is transactions, or without GTIDs the number of replicas that are further.
+        """
+        if self.by_gtid:
+            has = self.holdings[replica.key].everything
+            if has is None or self.available:
+                return None if has is None else missing(self.available, has).count()
+        mine = received_position(replica, self.failed.key)
+        if mine is None:
+            return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
+        others = (received_position(other, self.failed.key) for other in self.reachable)
+        return sum(1 for other in others if other is not None and other.follows(mine))
+
+    def is_slow(self, replica: Instance) -> bool:
+        """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
+        source = read_from(replica, self.failed.key)
+        if applied_all(replica, source) is not False:
+            return False
+        lag = lag_of(replica, source)
+        return lag is None or lag > self.policy.reasonable_maintenance_lag
+
+    def is_worth_waiting_for(self, replica: Instance) -> bool:
+        """Return whether the loss of the relay log of a replica is worse than any time that it needs to apply it.
+
+        Under strict durability, no client has seen what only a replica that does not acknowledge has received.
+        """
+        policy = self.policy
+        if policy.is_strict:
+            return may_acknowledge(replica) or replica.key in policy.acknowledgers
+        return policy.loss_rule is not LossRule.AVAILABILITY_FIRST
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of promoting one candidate.
+
+    Attributes:
+        donor: The replica from which it first fetches transactions; None = it needs none, or none can serve it.
+        has: Its transactions at the promotion; None = unknown.
+        behind: How far it then still is behind reachable replicas, as in `ReplicaSet.behind`. That much is lost.
+        sources: The new source of each replica that can follow: the candidate, or else the donor.
+        lost: The other replicas, with the reason.
+        why_commits_wait: Why no commit would complete afterwards; empty if they would.
+        is_slow: It or its donor needs more than `reasonable_maintenance_lag` to apply its relay log.
+    """
+
+    candidate: Instance
+    donor: Instance | None
+    has: GtidSet | None
+    behind: int
+    sources: Mapping[InstanceKey, InstanceKey]
+    lost: Mapping[InstanceKey, str]
+    why_commits_wait: str
+    is_slow: bool
+
+
+def outcome(cluster: ReplicaSet, candidate: Instance) -> Outcome:
+    """Return what the promotion of a direct or indirect replica would lead to, whether policy allows it or not."""
+    donor, has = _fetch(cluster, candidate)
+    sources, lost = {}, {}
+    for replica in cluster.replicas:
+        if replica.key == candidate.key:
+            continue
+        if why := _why_lost(cluster, replica, candidate, has):
+            lost[replica.key] = why
+        else:
+            sources[replica.key] = candidate.key
+    if donor is not None and donor.key in sources:
+        for replica in cluster.replicas:
+            if replica.key in lost and not _why_lost(cluster, replica, donor, has, stays_replica=True):
+                sources[replica.key] = donor.key
+                del lost[replica.key]
+
+    if has is not None and cluster.by_gtid and cluster.available:
+        behind = missing(cluster.available, has).count()
+    else:
+        behind = (cluster.behind(donor or candidate) or 0) if not cluster.is_switchover else 0
+    is_slow = cluster.is_slow(candidate) or (donor is not None and donor.key in sources and cluster.is_slow(donor))
+    why_commits_wait = _why_commits_wait(cluster, candidate, sources)
+    return Outcome(candidate, donor, has, behind, sources, lost, why_commits_wait, is_slow)
+
+
+# Transactions that the candidate gets.
+
+
+def _fetch(cluster: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
+    """Return the donor that gives a candidate the most, and the transactions that the candidate then has."""
+    if candidate.key not in cluster.holdings:  # An indirect replica continues to read from its source.
+        source = next(replica for replica in cluster.replicas if replica.key in candidate.sources)
+        own = executed(candidate)
+        return source, _with_donation(cluster, candidate, own, source) if own is not None else None
+    own = cluster.holdings[candidate.key].everything
+    if own is None or not cluster.by_gtid or not missing(cluster.available, own):
+        return None, own
+    if cluster.is_switchover:
+        return None, union(own, cluster.available)
+    if candidate.key in cluster.without_donor:
+        return None, own
+
+    def promise(donor: Instance) -> tuple[object, ...]:
+        gain = missing(cluster.histories[donor.key], own).count()
+        return -gain, bool(cluster.holdings[donor.key].errant), cluster.is_slow(donor), donor.key
+
+    best: tuple[Instance | None, GtidSet] = None, own
+    ahead = (replica for replica in cluster.reachable if missing(cluster.histories.get(replica.key, own), own))
+    for donor in sorted(ahead, key=promise):
+        lacking = missing(cluster.available, best[1]).count()
+        if not lacking:
+            break
+        if not why_no_donor(donor, candidate, cluster.failed, cluster.policy):
+            has = _with_donation(cluster, candidate, own, donor)
+            if missing(cluster.available, has).count() < lacking:
+                best = donor, has
+    return best
+
+
+def _with_donation(cluster: ReplicaSet, candidate: Instance, own: GtidSet, donor: Instance) -> GtidSet:
+    """Return the transactions of a candidate after it has fetched from a donor.
+
+    The relay log of the donor counts only if that applies it, and then stays in the cluster as a replica.
+    """
+    everything = cluster.holdings[donor.key].everything or own
+    has = union(own, everything)
+    if _drains(cluster, donor) and not _why_lost(cluster, donor, candidate, has):
+        return has
+    return union(own, without(everything, unapplied(donor, cluster.failed.key)))
+
+
+def hands_over(cluster: ReplicaSet, replica: Instance, result: Outcome) -> bool:
+    """Return whether a candidate would also get a further transaction that only one replica has received."""
+    candidate = result.candidate
+    if replica.key == candidate.key:
+        return True
+    follows = result.sources.get(replica.key) == candidate.key and candidate.key in cluster.holdings
+    is_donor = follows and not why_no_donor(replica, candidate, cluster.failed, cluster.policy)
+    return is_donor and _drains(cluster, replica)
+
+
+def _drains(cluster: ReplicaSet, donor: Instance) -> bool:
+    """Return whether a failover waits until a donor has applied its relay log."""
+    if _why_not_applied(cluster, donor):
+        return False
+    if not cluster.is_slow(donor) or cluster.is_worth_waiting_for(donor):
+        return True
+    # Its own promotion would take as long. A replica for reports or backups must not cause that wait.
+    return not cluster.policy.banned(donor) and veto(donor, cluster.failed, cluster.failed.key, cluster.policy) is None
+
+
+def _why_not_applied(cluster: ReplicaSet, replica: Instance) -> str:
+    """Return why a server that stays a replica does not apply its relay log now; empty if it does."""
+    if configured_delay(replica):
+        return "it is a delayed replica"
+    return cluster.stuck.get(replica.key) or why_applier_failed(replica, cluster.failed.key)
+
+
+def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, policy: PlanningPolicy) -> str:
+    """Return why a candidate cannot fetch the primary's transactions from the binary log of a replica; else empty.
+
+    The applier of the donor, its promotion rule and its site do not matter. Nor does a higher version: the transactions
+    come from the primary, whose other transactions the candidate has applied.
+    """
+    channels = (*donor.channels, *candidate.channels)
+    if len(channels) != 2 or not all(channel.gtid_positioning for channel in channels):
+        return "both need exactly one channel, with GTID auto-positioning"
+    if donor.key in policy.hands_off:
+        return policy.hands_off[donor.key]
+    if has_filters(donor) and filters_of(donor) != filters_of(candidate):
+        return "its replication filters exclude some changes"
+    # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
+    if policy.banned(donor) and (donor.errant_gtid_set or has_own_transactions(donor, primary)):
+        return "its errant transactions would spread"
+    if gone := without(purged(donor) or empty_set(Flavor.MYSQL), received(candidate, candidate.channels[0].source)):
+        return f"it has purged {gone}"
+    return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), policy)
+
+
+def _undelayed(replica: Instance) -> Instance:
+    if not configured_delay(replica):
+        return replica
+    return altered(replica, channels=tuple(altered(channel, sql_delay=timedelta()) for channel in replica.channels))
+
+
+# Replicas that can follow.
+
+
+def _why_lost(
+    cluster: ReplicaSet, replica: Instance, source: Instance, has: GtidSet | None, *, stays_replica: bool = False
+) -> str:
+    """Return why a replica cannot replicate from a server with these transactions; empty if it can."""
+    failed, is_promoted = cluster.failed.key, cluster.promotes and not stays_replica
+    if not replica.reading.last_check_valid:
+        return "unreachable: " + (replica.reading.error or "its last probe failed")
+    if replica.key in cluster.stuck:
+        return "its relay log has changes that it has not applied"
+    source = _undelayed(source) if is_promoted else source
+    objection = why_not_replicate_from(replica, source, cluster.policy, promoted=is_promoted and cluster.by_gtid)
+    if replica.version_numbers and not source.version_numbers:
+        objection = objection or "the version there is not known"
+    if cluster.by_gtid:
+        objection = objection or why_no_gtid(replica, failed, cluster.flavor)
+    if objection:
+        return f"cannot replicate from {source.key}: {objection}"
+    if not cluster.by_gtid:
+        return "" if cluster.is_switchover else _why_elsewhere(replica, source, failed)
+    if diverged := why_diverged(cluster.holdings[replica.key], Held(has, None), source):
+        return diverged
+    if only_relayed := only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
+        lag, limit = lag_of(replica, failed), cluster.policy.reasonable_maintenance_lag
+        is_late = lag is not None and lag > limit
+        if why := _why_not_applied(cluster, replica) or ("it lags too much to apply them first" if is_late else ""):
+            return f"{source.key} cannot send {only_relayed}, which are only in its relay log, and {why}"
+    return ""
+
+
+def only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: Instance | None) -> GtidSet | None:
+    """Return the unapplied transactions of a replica that its next source has purged: it must apply them first.
+
+    Args:
+        new_source: None: it has not logged any of them.
+    """
+    gone = purged(new_source) if new_source is not None else None
+    if new_source is not None and not gone:
+        return None
+    left = unapplied(replica, old_source)
+    return common(left, gone) if left and gone is not None and type(gone) is type(left) else left
+
+
+def _why_elsewhere(replica: Instance, chosen: Instance, source: InstanceKey) -> str:
+    """Return why a replica without GTID has no known position in the binary log of the chosen one."""
+    mine, theirs = received_position(replica, source), received_position(chosen, source)
+    if mine is not None and mine == theirs:
+        return ""
+    return f"is at a different position than the new primary: its positions are not valid on {chosen.key} without GTID"
+
+
+def why_diverged(mine: Held, theirs: Held, source: Instance) -> str:
+    """Return why the transactions of an instance keep it from replicating from a source; empty if they do not."""
+    if mine.everything is None or mine.replicated is None or theirs.everything is None:
+        return "its position could not be read"
+    ahead = missing(mine.replicated, theirs.everything)
+    if ahead:
+        return f"it has transactions that {source.key} lacks: {ahead}"
+    unlogged = bool(source.channels_in_use) and not source.log_replica_updates
+    gone = theirs.everything if unlogged else purged(source)
+    if gone is None or missing(gone, mine.everything):
+        why = "does not log replicated changes, such as" if unlogged else "has purged transactions it lacks"
+        lacks = f" {missing(gone, mine.everything)}, which it lacks" if unlogged and gone is not None else ""
+        return f"cannot replicate from {source.key}, which {why}{lacks}"
+    if isinstance(mine.everything, MariadbGtidSet) and isinstance(theirs.everything, MariadbGtidSet):
+        parted = mine.everything.parted_domains(theirs.everything)
+        if parted:
+            return f"its history has diverged from that of {source.key} in domain {min(parted)}"
+    return ""
+
+
+# Commits afterwards.
+
+
+def _why_commits_wait(cluster: ReplicaSet, candidate: Instance, sources: Mapping[InstanceKey, InstanceKey]) -> str:
+    policy = cluster.policy
+    if candidate.fails_writes:
+        return f"the write probe of {candidate.key} fails"
+    if not (policy.is_strict and policy.remembered.strict):  # Otherwise its commits do not wait for ever.
+        return ""
+    followers = [replica for replica in cluster.replicas if sources.get(replica.key) == candidate.key]
+    followers += (replica for replica in cluster.indirect if candidate.key in replica.sources and replica.replicating)
+    reasons = {
+        replica.key: policy.hands_off.get(replica.key) or why_no_acknowledger(replica, candidate, followers, policy)
+        for replica in followers
+    }
+    if not all(reasons.values()):
+        return ""
+    details = "; ".join(f"{key}: {why}" for key, why in reasons.items())
+    return f"no replica of {candidate.key} would acknowledge" + (f" ({details})" if details else "")
+
+
+def why_no_acknowledger(
+    replica: Instance, primary: Instance, siblings: Iterable[Instance], policy: PlanningPolicy
+) -> str:
+    """Return why a server should not acknowledge commits as a direct replica of a primary; empty if it should.
+
+    It acknowledges only if a failover could use a transaction that no other server has: by promoting it, or with it as
+    the donor. Only its configuration counts. A passing state such as lag must not stop the commits of the primary;
+    the rehearsal reports it instead.
+    """
+    if policy.durability is Durability.ASYNC:
+        return "durability is async"
+    if replica.semi_sync.priority == 0:
+        return "its semi-sync priority is 0"
+    if policy.durability is Durability.STRICT_CROSS_SITE and not is_remote(replica, primary):
+        return "it is not known to be in another data centre"
+    if configured_delay(replica):
+        return "it is a delayed replica"
+    if len(replica.channels) > 1:
+        return "it has several sources"
+    if has_filters(replica) and any(has_filters(other) is False for other in siblings if other.key != primary.key):
+        return "its replication filters exclude some changes"
+    if (no_source := why_no_source(replica)) is not None:
+        is_banned = replica.promotion_rule is PromotionRule.MUST_NOT or policy.ignores(replica.key)
+        if is_banned or location_veto(replica, primary, policy):
+            return f"it is never promoted, and {no_source[1]}"
+    return ""

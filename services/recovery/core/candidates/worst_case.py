@@ -1,0 +1,148 @@
+"""What would go wrong if one server failed now, whichever replica has the last write. Pure.
+
+Between two readings any replica can be ahead of the others, so their present positions promise nothing.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import reduce
+from typing import Final, NamedTuple
+
+from services.recovery.core.candidates.choice import choose
+from services.recovery.core.candidates.eligibility import loss_veto
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, hands_over, why_no_acknowledger
+from services.recovery.core.model.plan import Loss, LossState
+from services.recovery.core.positions import channel_from
+from services.recovery.core.situation import Situation
+from services.shared.mysql.gtid import difference
+from services.shared.registry.durability import may_acknowledge, never_falls_back
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from services.shared.topology.value import altered
+
+_LAST_WRITE: Final = {Flavor.MYSQL: "ffffffff-ffff-ffff-ffff-ffffffffffff:1", Flavor.MARIADB: "4294967295-1-1"}
+"""A transaction that no server has."""
+_LOSS_OF_ONE: Final = Loss(LossState.BOUNDED, transaction_count=1)
+
+
+class Harm(enum.Enum):
+    """The kinds of weaknesses."""
+
+    REFUSED = enum.auto()
+    WRITE_LOST = enum.auto()
+    COMMITS_WAIT = enum.auto()
+    REPLICA_LOST = enum.auto()
+
+
+class Weakness(NamedTuple):
+    """One way in which a single failure would end badly; `server` is the one to change."""
+
+    harm: Harm
+    server: InstanceKey
+    text: str
+
+
+def weaknesses(cluster: ReplicaSet) -> list[Weakness]:
+    """Return the first weakness of each kind and server, for replicas whose positions are `levelled`."""
+    first: dict[tuple[Harm, InstanceKey], Weakness] = {}
+    for weakness in _weaknesses(cluster):
+        first.setdefault((weakness.harm, weakness.server), weakness)
+    return list(first.values())
+
+
+def _weaknesses(cluster: ReplicaSet) -> Iterator[Weakness]:
+    primary, policy, usual = cluster.failed, cluster.policy, choose(cluster).best
+    if usual is None:
+        yield Weakness(Harm.REFUSED, primary.key, "a failover would be refused: no replica may be promoted")
+        return
+    yield from _of_outcome(cluster, usual, None)
+
+    receiving = [replica for replica in cluster.reachable if _receives(replica, primary.key)]
+    for replica in receiving if cluster.by_gtid else ():
+        if hands_over(cluster, replica, usual):
+            continue
+        result = choose(_with_last_write(cluster, replica)).best
+        if result is not None:
+            yield from _of_outcome(cluster, result, replica)
+        if result is None or result.behind > usual.behind:
+            case = f"if only {replica.key} has the last write"
+            if cluster.is_worth_waiting_for(replica) and loss_veto(_LOSS_OF_ONE, policy):
+                text = f"{case}, a failover would be refused: it can be neither promoted nor a donor"
+                yield Weakness(Harm.REFUSED, replica.key, text)
+            elif may_acknowledge(replica):
+                yield Weakness(Harm.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it")
+
+    if _has_no_spare_acknowledger(cluster, receiving):
+        text = f"no commit on {primary.key} would complete after the failure of one acknowledging replica"
+        yield Weakness(Harm.COMMITS_WAIT, primary.key, text)
+
+
+def _has_no_spare_acknowledger(cluster: ReplicaSet, receiving: Sequence[Instance]) -> bool:
+    """Return whether a primary never stops waiting, by its durability or its own settings, and needs every replica."""
+    primary, policy, waits = cluster.failed, cluster.policy, cluster.failed.semi_sync
+    if policy.is_strict and policy.remembered.strict:
+        count = sum(not why_no_acknowledger(replica, primary, cluster.replicas, policy) for replica in receiving)
+    else:
+        count = (waits.clients or 0) if never_falls_back(waits) else 0
+    return 0 < count <= (waits.wait_for_replica_count or 1)
+
+
+def _of_outcome(cluster: ReplicaSet, result: Outcome, ahead: Instance | None) -> Iterator[Weakness]:
+    """Yield what is wrong with an outcome. A replica that is lost only for being ahead does not count."""
+    case = f"if only {ahead.key} has the last write, " if ahead is not None else ""
+    failover = f"{case}a failover to {result.candidate.key}"
+    if result.why_commits_wait:
+        text = f"{failover} would end with commits that wait: {result.why_commits_wait}"
+        yield Weakness(Harm.COMMITS_WAIT, cluster.failed.key, text)
+    for replica in cluster.reachable:
+        is_excused = replica is ahead or replica.downtime or not replica.replicating
+        if replica.key in result.lost and not is_excused:
+            text = f"{failover} would leave {replica.key} without a source: {result.lost[replica.key]}"
+            yield Weakness(Harm.REPLICA_LOST, replica.key, text)
+
+
+def _receives(replica: Instance, primary: InstanceKey) -> bool:
+    channel = channel_from(replica, primary)
+    return channel is not None and channel.io_state is ThreadState.ON
+
+
+def _with_last_write(cluster: ReplicaSet, ahead: Instance) -> ReplicaSet:
+    """Return the cluster after one replica has received a further transaction, and has not applied it yet."""
+    channel = channel_from(ahead, cluster.failed.key)
+    assert channel is not None
+    received = ",".join(filter(None, (channel.received_gtid_set, _LAST_WRITE[cluster.flavor])))
+    channels = tuple(
+        altered(channel, received_gtid_set=received) if other is channel else other for other in ahead.channels
+    )
+    replicas = [altered(ahead, channels=channels) if replica is ahead else replica for replica in cluster.replicas]
+    return replace(cluster, replicas=replicas)
+
+
+def levelled(situation: Situation) -> Situation:
+    """Return a situation in which the connected replicas were read at the same moment.
+
+    Under load, the one that was read last seems to be seconds ahead. `Replicating` reports one that really is behind.
+    """
+    connected = [
+        (replica, channel)
+        for replica in situation.direct_replicas
+        if replica.reading.last_check_valid and replica.flavor is situation.primary.flavor
+        if (channel := channel_from(replica, situation.failed)) and channel.io_state is ThreadState.ON
+    ]
+    positions = dict.fromkeys(channel.read_position for _, channel in connected if channel.read_position)
+    if len(positions) < 2:
+        return situation
+    newest = reduce(lambda first, second: first if first.follows(second) else second, positions)
+    sets = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
+    received = difference(situation.primary.flavor, sets)
+    replicas = []
+    for replica, channel in connected:
+        level = altered(channel, read_position=newest, received_gtid_set=received)
+        channels = tuple(level if other is channel else other for other in replica.channels)
+        replicas.append(altered(replica, channels=channels))
+    return replace(situation, snapshot=situation.snapshot.with_instances(replicas))

@@ -1,0 +1,96 @@
+"""What the verdict promises comes true on real servers, and what would not is reported beforehand."""
+
+from __future__ import annotations
+
+import contextlib
+from datetime import timedelta
+from pathlib import Path
+
+import pymysql
+import pytest
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
+from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from tests.integration.suite.test_suite_durability import Cluster
+from tests.integration.suite.test_suite_readiness import expect_readiness
+from tests.support.eventually import eventually
+from tests.support.lab import Flavor, Lab
+from tests.support.outcome import is_writable
+from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite import Suite
+
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
+
+
+@pytest.mark.parametrize(
+    ("flavor", "older", "newer"), [(Flavor.MYSQL, "8.0", "8.4"), (Flavor.MARIADB, "10.11", "11.8")]
+)
+async def test_strict_failover_halfway_through_an_upgrade(
+    lab: Lab, tmp_path: Path, flavor: Flavor, older: str, newer: str
+) -> None:
+    fleet = await lab.deploy("p -> new old", flavor=flavor, version=older, version_for={"new": newer}, semi_sync=True)
+    (p, new, old), cluster = fleet, Cluster(fleet, tmp_path)
+    async with cluster.suite as suite:
+        await cluster.settle()
+        done = await cluster.set("strict")
+        assert (done.code, "warning" in done.out) == (0, False), done.out + done.err
+        await cluster.protected(p, new, old)
+        await old.execute("STOP REPLICA IO_THREAD")
+        await p.execute("CREATE TABLE app.later (name VARCHAR(9) PRIMARY KEY)", "INSERT INTO app.later VALUES ('a')")
+        await insert(p, 1)
+
+        p.kill()
+
+        await cluster.protected(old, new)
+        await insert(old, 2)
+        recoveries = await suite.node(1).recoveries()
+        (failover,) = (record for record in recoveries if record.kind == pb.RECOVERY_KIND_DEAD_PRIMARY)
+        assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE)
+        assert await rows(old) == [1, 2]
+
+
+@pytest.mark.parametrize("topology", ["p -> standby late{delay=3600}", "p -> standby"])
+async def test_strict_cluster_with_one_acknowledging_replica(lab: Lab, tmp_path: Path, topology: str) -> None:
+    fleet = await lab.deploy(topology, semi_sync=True)
+    p, standby, cluster = fleet["p"], fleet["standby"], Cluster(fleet, tmp_path)
+    async with cluster.suite as suite:
+        await cluster.settle()
+        done = await cluster.set("strict")
+        assert (done.code, "would end with commits that wait" in done.out) == (0, True), done.out + done.err
+        await cluster.protected(p, standby)
+        await expect_readiness(suite, "commits-would-wait")
+
+        standby.kill()
+
+        async def is_critical() -> bool:
+            (health,) = (await suite.node(1).health()).clusters
+            (writable,) = (condition for condition in health.conditions if condition.type == Condition.TYPE_WRITABLE)
+            is_outage = (writable.status, writable.severity) == (Condition.STATUS_FALSE, SEVERITY_CRITICAL)
+            return is_outage and health.verdict == health_pb2.VERDICT_CRITICAL
+
+        await eventually(is_critical, within=30, message=suite.logs)  # No application has tried to write yet.
+        for number in range(3):
+            with contextlib.suppress(pymysql.MySQLError):
+                await p.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=2)
+            assert await is_critical()
+
+
+async def test_failed_label_query_allows_no_promotion_in_another_data_centre(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p@dc1 -> far@dc2 near@dc1")
+    p, far, near = fleet
+    queries = "SELECT name AS region FROM lab.missing; SELECT data_center FROM lab.placement"
+    async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_LABELS_QUERY": queries}) as suite:
+        await suite.set_policy(prevent_cross_region=True)
+        await suite.settled(fleet)
+        await expect_readiness(suite, "failover-refused")
+        await suite.set_policy(prevent_cross_data_center=True, failure_timeout=timedelta(seconds=2))
+        await expect_readiness(suite, "")
+        await near.execute("STOP REPLICA IO_THREAD")
+        await insert(p, 1)
+        await eventually(lambda: rows(far), within=10)
+
+        p.kill()
+
+        await eventually(lambda: is_writable(near), within=40, message=suite.logs)
+        assert (await rows(near), await is_writable(far)) == ([1], False)

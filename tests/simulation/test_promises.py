@@ -1,0 +1,143 @@
+"""Clusters that were once called healthy, and then had no working failover."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
+from primacy.recovery.v1 import health_pb2
+
+from services.shared.topology.server import Flavor
+from tests.simulation.fleet import Fleet
+from tests.simulation.promises import condition_of, health_of, is_promising, kill_as_announced
+from tests.simulation.rounds import play
+from tests.simulation.scenario import Scenario
+from tests.support.sites import Layout, OptionFile, SemiSync
+
+pytestmark = pytest.mark.quick
+
+STRICT = "--durability strict"
+THREE = "p@dc1 -> r1@dc2 r2@dc3"
+DELAYED = "p@dc1 -> r1@dc2 r2@dc3{delay=3600}"
+
+
+def _is_rehearsed(fleet: Fleet) -> bool:
+    verdicts = (node.recovery.health.clusters.values() for node in fleet.nodes if node.recovery)
+    conditions = (condition for clusters in verdicts for cluster in clusters for condition in cluster.conditions)
+    return all(condition.status != Condition.STATUS_UNKNOWN for condition in conditions)
+
+
+def run(
+    script: Callable[[Fleet], Awaitable[None]],
+    topology: str,
+    policy: str = "",
+    flavor: Flavor = Flavor.MYSQL,
+    semi_sync: SemiSync = SemiSync.OFF,
+    **features: Any,
+) -> None:
+    """Run a script on a settled cluster; neither the checker nor the script may find a fault."""
+    layout = Layout("scripted", topology, flavor, semi_sync, OptionFile.ALL_READ_ONLY, fleet_policy=policy)
+
+    async def settled(fleet: Fleet) -> None:
+        await asyncio.sleep(3)
+        assert await fleet.world.until(lambda: _is_rehearsed(fleet), 60)
+        await script(fleet)
+
+    outcome = play(Scenario(1, layout, **features), script=settled)
+    assert not outcome.violations, outcome.report()
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_only_the_upgraded_replica_has_the_last_writes(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        assert is_promising(fleet)
+        await kill_as_announced(fleet, p, ahead=r1)
+        assert fleet.clusters[0].published is r2
+
+    run(script, THREE, STRICT, flavor, upgraded=("r1",))
+
+
+@pytest.mark.parametrize("topology", [DELAYED, "p@dc1 -> r1@dc2"])
+def test_commits_that_would_wait_after_a_failover_are_announced(topology: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        ready = condition_of(fleet, Condition.TYPE_FAILOVER_READY)
+        assert (ready.reason, "a failover to r1.dc2:3306" in ready.evidence) == ("commits-would-wait", True)
+
+    run(script, topology, STRICT)
+
+
+@pytest.mark.parametrize("features", [{}, {"filtered": ("r3",)}], ids=["delayed", "filtered"])
+@pytest.mark.parametrize("flavor", Flavor)
+def test_replica_that_cannot_hand_over_its_last_write_delays_no_failover(
+    flavor: Flavor, features: dict[str, Any]
+) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2, r3 = fleet.clusters[0].members
+        assert is_promising(fleet)
+        await kill_as_announced(fleet, p, ahead=r3)
+        assert fleet.clusters[0].published in (r1, r2)
+
+    run(script, f"{THREE} r3@dc3{'' if features else '{delay=3600}'}", STRICT, flavor, **features)
+
+
+def test_write_that_only_a_delayed_replica_acknowledges_is_not_promised() -> None:
+    async def script(fleet: Fleet) -> None:
+        p, _, r2 = fleet.clusters[0].members
+        await kill_as_announced(fleet, p, ahead=r2)
+
+    run(script, DELAYED, semi_sync=SemiSync.DEFAULT_TIMEOUT)
+
+
+def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        p, r1, r2, r3 = cluster.members
+        await r2.channel.stop(receiver=False, applier=True)
+        await asyncio.sleep(6)
+        r1.data.purge()
+        r3.data.purge()
+        await asyncio.sleep(1)
+        p.kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(10)
+        assert cluster.published is r1
+        assert (r2.channel.replicates, r2.channel.info.source) == (True, r1.key)
+
+    run(script, f"{THREE} r3@dc3")
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_strict_pair_without_its_replica_is_never_writable(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        fleet.clusters[0].members[1].kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(2)
+        for second in range(25):
+            writable = condition_of(fleet, Condition.TYPE_WRITABLE)
+            assert (writable.status, writable.severity) == (Condition.STATUS_FALSE, SEVERITY_CRITICAL), second
+            assert second < 5 or health_of(fleet).verdict == health_pb2.VERDICT_CRITICAL
+            await asyncio.sleep(1)
+
+    run(script, "p@dc1 -> r1@dc2", STRICT, flavor)
+
+
+@pytest.mark.parametrize(
+    ("labels_query", "successor"),
+    [("SELECT site AS data_center; SELECT missing AS region", "r2.dc1"), ("SELECT missing AS data_center", "p.dc1")],
+    ids=["another label fails", "the site is unknown"],
+)
+def test_failed_label_query_allows_no_promotion_in_another_site(labels_query: str, successor: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        ready = condition_of(fleet, Condition.TYPE_FAILOVER_READY)
+        assert ready.reason == ("failover-refused" if successor == "p.dc1" else "")
+        cluster.members[0].kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(8)
+        assert str(cluster.published) == successor
+
+    run(script, "p@dc1 -> r1@dc2 r2@dc1", "--prevent-cross-data-center", labels_query=labels_query)
