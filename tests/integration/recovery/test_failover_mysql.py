@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import grpc
@@ -163,14 +164,20 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
 
 @pytest.mark.mysql
 async def test_leader_cut_off_from_its_peers_stops_and_another_one_recovers(tmp_path: Path) -> None:
+    # A node reports a blocker only while the replicas point to the dead primary, so the failover waits for the test.
+    proceed = tmp_path / "proceed"
+    argv = ["/bin/sh", "-c", f"while kill -0 $PPID && ! test -e {proceed}; do sleep 0.05; done"]
+    hooks = json.dumps({"pre_failover": [{"name": "wait", "exec": {"argv": argv}, "timeout": "300s"}]})
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
-        async with Suite(fleet, tmp_path, nodes=3, linked=True) as suite:
+        async with Suite(fleet, tmp_path, nodes=3, linked=True, settings={"PRIMACY_RECOVERY_HOOKS": hooks}) as suite:
             await ready(suite, fleet)
             cut_off = await suite.leader()
             others = [node for node in suite.nodes if node is not cut_off]
             await suite.isolate(cut_off)
             fleet["p"].kill()
+            await eventually(lambda: blockers_are(cut_off, [pb.BLOCKER_NO_QUORUM]), within=10, message=suite.logs)
+            proceed.touch()
             leader = await suite.leader(among=others)
             recovery = await eventually(lambda: one_closed(leader), within=30, message=suite.logs)
             assert recovery is not None
@@ -178,7 +185,6 @@ async def test_leader_cut_off_from_its_peers_stops_and_another_one_recovers(tmp_
             assert recovery.node == leader.name
             assert [await is_writable(fleet[name]) for name in ("r1", "r2")].count(True) == 1
 
-            await eventually(lambda: blockers_are(cut_off, [pb.BLOCKER_NO_QUORUM]), within=10, message=suite.logs)
             assert await cut_off.recoveries() == []
             await suite.heal()
             await eventually(lambda: same_recoveries(suite), within=20, message=suite.logs)

@@ -136,7 +136,7 @@ async def _registry(node: SuiteNode, messages: list[Any]) -> None:
         items = [item for item in items if item not in message.removed]
     for kind in sorted({*registry_pb2.RegistryItem.DESCRIPTOR.fields_by_name} - TRUST_KINDS):
         plural = f"{kind}s".replace("cys", "cies")
-        listed = await _call(node, f"List{plural.title().replace('_', '')}")
+        listed = await _call(node, f"List{plural.removeprefix('instance_').title().replace('_', '')}")
         _assert_same((getattr(item, kind) for item in items if item.HasField(kind)), getattr(listed, plural))
 
 
