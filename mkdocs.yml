@@ -71,6 +71,7 @@ nav:
           - how-to/consensus.md
   - Concepts:
       - concepts/architecture.md
+      - Roles: concepts/roles.md
       - concepts/safety.md
       - concepts/choice.md
       - concepts/hostile-servers.md

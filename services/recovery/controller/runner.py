@@ -149,6 +149,7 @@ class RecoveryRunner:
         self._guard = guard
         self._newest = CurrentReadings(node.policies.topology, node.executor)
         self._now = SteadyClock().utc_now
+        self._first_record = self._record_of_cluster
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
         self._results: asyncio.Queue[StepResult | Instance] = asyncio.Queue()
@@ -481,7 +482,7 @@ class RecoveryRunner:
         return self._node.state.primaries.get(self.recovery.cluster_id)
 
     def _notes_of(self, steps: Sequence[Step]) -> list[Member]:
-        return notes_of_steps(self._record_of_cluster, self._machine.run, steps)
+        return notes_of_steps(self._first_record, self._machine.run, steps)
 
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())

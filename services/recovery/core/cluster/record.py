@@ -61,22 +61,33 @@ def _member(record: PublishedPrimary | None, server: Instance) -> Member:
     return known or Member(server.server_uuid, server.key, Role.REPLICA)
 
 
-def notes_of_steps(record: PublishedPrimary | None, run: Run, steps: Iterable[Step]) -> list[Member]:
-    """Return the roles that follow from steps: a promotion claims its server, and a copy may delete its data."""
+def notes_of_steps(before: PublishedPrimary | None, run: Run, steps: Iterable[Step]) -> list[Member]:
+    """Return the roles that follow from steps; `before` is the record when this leader began the recovery."""
     notes = []
-    for step in steps if record is not None else ():
-        if step.instance is None or step.kind not in (StepKind.PROMOTE, StepKind.COPY):
-            continue
-        member = _member(record, run.server(step.instance))
-        if member.role is Role.PRIMARY or not member.server_uuid:
-            continue
-        if step.state is StepState.RUNNING:
-            notes.append(replace(member, role=Role.CLAIMED if step.kind is StepKind.PROMOTE else Role.COPYING))
-        elif step.kind is StepKind.COPY:
-            notes += [replace(member, role=Role.LEFT)] if step.state is StepState.DONE else []
-        elif step.state in (StepState.FAILED, StepState.SKIPPED) and step.instance not in run.recovery.maybe_promoted:
-            notes.append(replace(member, role=Role.LEFT))
+    for step in steps if before is not None else ():
+        member = _member(before, run.server(step.instance)) if step.instance is not None else None
+        if member is not None and member.server_uuid and member.role is not Role.PRIMARY:
+            role = _role_after_step(member.role, step, run.recovery)
+            notes += [replace(member, role=role)] if role is not None else []
     return notes
+
+
+def _role_after_step(before: Role, step: Step, recovery: Recovery) -> Role | None:
+    """Return the role that a step gives its server: a promotion claims it, and a copy may delete its data."""
+    match step.kind, step.state:
+        case StepKind.PROMOTE, StepState.RUNNING:
+            return Role.CLAIMED
+        case StepKind.PROMOTE, StepState.FAILED | StepState.SKIPPED if step.instance not in recovery.maybe_promoted:
+            return Role.LEFT
+        case StepKind.DETACH, StepState.RUNNING if recovery.kind.attaches and before is Role.REPLICA:
+            return Role.LEFT
+        case StepKind.COPY, StepState.RUNNING:
+            return Role.COPYING
+        case StepKind.COPY, StepState.DONE:
+            return Role.LEFT
+        case StepKind.COPY, StepState.SKIPPED if recovery.begun_copy is None:
+            return before if before in REPLACED else Role.LEFT
+    return None
 
 
 def notes_of_publication(

@@ -1,0 +1,134 @@
+"""The record of a cluster decides about roles, whatever returns at an address: real servers, a suite of one node."""
+
+from __future__ import annotations
+
+import shutil
+from functools import partial
+from pathlib import Path
+
+import grpc
+import pymysql
+import pytest
+from primacy.recovery.v1 import recovery_pb2
+
+from services.shared.topology.server import Flavor
+from tests.support.eventually import eventually
+from tests.support.lab import Lab, LabInstance
+from tests.support.lab.replication import is_replicating, replicate
+from tests.support.operator import suite_of, is_read_only, named_shop, promote_by_hand
+from tests.support.recovery.lab_world import insert, rows
+from tests.support.suite import Suite
+
+pytestmark = [
+    pytest.mark.mysql,
+    pytest.mark.timeout(300),
+    pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value),
+]
+
+
+async def wipe(server: LabInstance, lab: Lab) -> None:
+    """Kill a server, and give it the data directory of a new installation."""
+    (blank,) = await lab.deploy("blank", flavor=server.flavor)
+    await blank.shutdown()
+    server.kill()
+    await server.shutdown()
+    shutil.rmtree(server.data)
+    shutil.copytree(blank.data, server.data)
+
+
+async def remedy(suite: Suite, containing: str) -> str:
+    """Wait for a blocker with this text in its remedy, and return its reason."""
+
+    async def reason() -> str:
+        response = await suite.node(1).recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=5)
+        return next((blocked.reason for blocked in response.blocked if containing in blocked.unblocks), "")
+
+    return await eventually(reason, within=30, retry_on=grpc.aio.AioRpcError, message=suite.logs)
+
+
+async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replaced(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("rule set {a} prefer")
+        for number in range(1, 20):
+            await insert(p, number)
+        await fleet.caught_up()
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
+
+        await wipe(a, lab)
+        await a.start("--read-only=OFF", *(["--super-read-only=OFF"] if flavor is Flavor.MYSQL else []))
+        await eventually(partial(is_read_only, a), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
+        await remedy(suite, "primacy acknowledge")
+        await operator.run("rebuild {b} --yes", code=1)
+        await operator.run("read-only {a} off", code=1)
+
+        await operator.run("acknowledge --all --comment seen")
+
+        async def is_promoted() -> bool:
+            return b.endpoint in await suite.node(1).primaries()
+
+        await eventually(is_promoted, within=30, message=suite.logs)
+        assert await rows(b) == list(range(1, 20))
+        assert await is_read_only(a)
+
+
+async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    fleet, other = await lab.deploy("p -> a b", flavor=flavor), await lab.deploy("q -> c", flavor=flavor)
+    p = fleet.primary
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("switchover shop --to {a} --yes")
+        await wipe(p, lab)
+
+        async def is_down() -> bool:
+            return not (await suite.node(1).instances())[p.endpoint].reading.last_check_valid
+
+        await eventually(is_down, within=20)
+        await operator.run("forget {p}")
+        await p.start("--read-only=ON")
+        await p.execute("RESET MASTER" if flavor is Flavor.MARIADB else "RESET BINARY LOGS AND GTIDS")
+        await replicate(p, other.primary)
+        await eventually(partial(is_replicating, p), within=20)
+        for server in (other.primary, p):
+            await suite.discover(server)
+
+        async def has_joined() -> bool:
+            return p.endpoint in await operator.run(f"members {other.primary.endpoint}")
+
+        await eventually(has_joined, within=30, retry_on=AssertionError, message=suite.logs)
+        await operator.run(f"switchover {other.primary.endpoint} --to {p.endpoint} --yes")
+        await operator.await_roles("shop", {"a": "primary", "b": "replica"})
+        await operator.run("switchover shop --to {b} --yes")
+        await insert(p, 1)
+        assert recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY not in [
+            record.kind for record in await suite.node(1).recoveries()
+        ]
+
+
+async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    p, a, b = fleet
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        node.kill()
+        p.kill()
+        await promote_by_hand(a)
+        await b.execute("STOP REPLICA")
+        await replicate(b, a)
+        await insert(a, 1)
+        await p.restart()
+        await insert(p, 2)
+        node.start()
+
+        await remedy(suite, f"`primacy adopt {a.endpoint} --accept-loss` keeps it")
+        await eventually(partial(is_read_only, p), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
+        await operator.run("adopt {a} --accept-loss")
+        await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
+        assert [await rows(server) for server in fleet] == [[2], [1], [1]]
