@@ -232,6 +232,7 @@ class Checker:
         if recovery.extra is not None and recovery.extra.never_acknowledged and former is not None:
             writes = self.cluster_of(former).writes
             logged = (writes[entry.row] for entry in former.data.history if entry.row in writes)
+            logged = (write for write in logged if write.server is former)  # A copy has brought those of its donor.
             if seen := _among(logged, recovery.extra.never_acknowledged):
                 evidence = f"{len(seen)} acknowledged writes of {former} are reported as never acknowledged"
                 self.violate(Violation.FALSE_NO_LOSS, evidence)

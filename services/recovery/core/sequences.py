@@ -59,7 +59,8 @@ def make_read_only(instance: Instance) -> Operations:
     """
     if dialect_of(instance).mariadb:
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
-        needs_lock = not instance.super_read_only and (instance.overrides_fence or not instance.replicating)
+        applies = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
+        needs_lock = not instance.super_read_only and (instance.overrides_fence or not applies)
         return (*refusal, KeepReadLock()) if needs_lock else refusal
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()

@@ -64,7 +64,7 @@ async def test_primary_that_returns_empty_after_a_failover_is_fenced_and_replace
         await a.start("--read-only=OFF", *(["--super-read-only=OFF"] if flavor is Flavor.MYSQL else []))
         await eventually(partial(is_read_only, a), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
         await remedy(suite, "primacy acknowledge")
-        await operator.run("rebuild {b} --yes", code=1)
+        await operator.run("rebuild {b}", code=1)
         await operator.run("read-only {a} off", code=1)
 
         await operator.run("acknowledge --all --comment seen")
@@ -84,7 +84,7 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
     p = fleet.primary
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
-        await operator.run("switchover shop --to {a} --yes")
+        await operator.run("switchover shop --to {a}")
         await wipe(p, lab)
 
         async def is_down() -> bool:
@@ -103,9 +103,9 @@ async def test_former_primary_belongs_to_another_cluster_after_it_was_wiped(
             return p.endpoint in await operator.run(f"members {other.primary.endpoint}")
 
         await eventually(has_joined, within=30, retry_on=AssertionError, message=suite.logs)
-        await operator.run(f"switchover {other.primary.endpoint} --to {p.endpoint} --yes")
+        await operator.run(f"switchover {other.primary.endpoint} --to {p.endpoint}")
         await operator.await_roles("shop", {"a": "primary", "b": "replica"})
-        await operator.run("switchover shop --to {b} --yes")
+        await operator.run("switchover shop --to {b}")
         await insert(p, 1)
         assert recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY not in [
             record.kind for record in await suite.node(1).recoveries()
@@ -117,6 +117,8 @@ async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp
     p, a, b = fleet
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
+        await insert(p, 0)
+        await fleet.caught_up()
         node.kill()
         p.kill()
         await promote_by_hand(a)
@@ -131,4 +133,4 @@ async def test_promotion_while_all_nodes_are_down_keeps_its_writes(lab: Lab, tmp
         await eventually(partial(is_read_only, p), within=20, retry_on=pymysql.MySQLError, message=suite.logs)
         await operator.run("adopt {a} --accept-loss")
         await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
-        assert [await rows(server) for server in fleet] == [[2], [1], [1]]
+        assert [await rows(server) for server in fleet] == [[0, 2], [0, 1], [0, 1]]

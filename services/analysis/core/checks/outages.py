@@ -17,6 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
+from services.shared.mysql.errors import BINLOG_UNAVAILABLE
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
@@ -326,6 +327,8 @@ def broken(view: ClusterView) -> Iterator[Seen]:
         source = view.at(channel.source)
         if source is not None and source.rewind is not None:
             remedy = f"do not start it: the position of {source.key} went backwards, so their rows may differ"
+        elif number in BINLOG_UNAVAILABLE and thread == "receiver":
+            remedy += f"; or `primacy rebuild {replica.key}` replaces its data, if its source lacks what it needs"
         elif thread == "applier" and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
             remedy += f"; or skip the transaction: `primacy replication skip {replica.key}`"
         yield Seen(replica.key, f"its {thread} has stopped with error {number}: {text}", remedy)

@@ -24,6 +24,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import common, executed, received, without
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation
+from services.shared.mysql.errors import BINLOG_UNAVAILABLE
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, parse_gtid_set
 from services.shared.registry.policy import Policy
@@ -34,8 +35,6 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 _SILENCE: Final = timedelta(seconds=10)
 """A primary without a replica that could confirm its failure counts as failed after this time."""
-_BINLOG_UNAVAILABLE: Final = (1236, 13114)
-"""The source has purged what the replica needs, or does not know its position."""
 _CODES: Final = {
     RecoveryKind.DEAD_PRIMARY: "DeadMaster",
     RecoveryKind.FORMER_PRIMARY: "NeedsFence",
@@ -191,7 +190,7 @@ class Server:
         """Return whether its channel from a member has stopped with an error that only a copy removes."""
         channels = self.reading.channels if self.reading is not None else ()
         return any(
-            channel.source == source.key and (channel.sql_errno or channel.io_errno in _BINLOG_UNAVAILABLE)
+            channel.source == source.key and (channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
             for channel in channels
         )
 

@@ -18,6 +18,7 @@ from services.recovery.core.model.member import REPLACED, Member, Role
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
+from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
@@ -156,7 +157,7 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
         return role
-    if recovery.loss.gtid_set:
+    if recovery.loss.gtid_set or extra_of(run.old_primary, run.successor) is None:
         return Role.DIVERGED
     return Role.FENCED if role is Role.DEPOSED else role
 

@@ -8,6 +8,7 @@ from services.recovery.core import sequences
 from services.recovery.core.commands import FenceResult, GuardResult
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.operations import SetReadOnly, dialect_of
 from services.recovery.core.plan.rebuild import plan_rebuild
 from services.recovery.core.plan.returned_server import attach_step, plan_rejoin
 from services.recovery.core.plan.steps import fence_step
@@ -20,8 +21,21 @@ from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 
 def fence_former_primary(run: Run) -> Procedure[None]:
     """Make a server read-only, and record the transactions that only it has if a primary can be compared with it."""
-    yield from _fence(run) if run.recovery.successor is None else _fence_and_compare(run)
+    if not (yield from _make_replica_read_only(run)):
+        yield from _fence(run) if run.recovery.successor is None else _fence_and_compare(run)
     run.end(RecoveryState.SUCCEEDED)
+
+
+def _make_replica_read_only(run: Run) -> Procedure[bool]:
+    """Set only `read_only` on a MariaDB replica that has started writable; return whether that was enough.
+
+    Its fence would stay in force while it replicates, and refuse even the temporary tables of readers.
+    """
+    server = run.old_primary
+    is_replica = bool(server.sources) and server.key not in (run.situation().former_primaries or ())
+    if not (is_replica and server.writable and dialect_of(server).mariadb):
+        return False
+    return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
 
 
 def rejoin(run: Run) -> Procedure[None]:
