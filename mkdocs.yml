@@ -73,6 +73,7 @@ nav:
       - concepts/architecture.md
       - Roles: concepts/roles.md
       - concepts/safety.md
+      - concepts/limits.md
       - concepts/choice.md
       - concepts/hostile-servers.md
       - concepts/health.md

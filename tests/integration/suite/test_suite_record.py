@@ -14,9 +14,8 @@ from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab
 from tests.support.lab.replication import replicate
-from tests.support.operator import suite_of, is_read_only, named_shop, promote_by_hand
+from tests.support.operator import is_read_only, named_shop, promote_by_hand, suite_of
 from tests.support.outcome import assert_conditions
-from tests.support.suite import Suite
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 FLAVORS = pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)

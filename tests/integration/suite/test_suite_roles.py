@@ -15,7 +15,7 @@ from services.shared.topology.server import Flavor
 from tests.support.eventually import eventually
 from tests.support.lab import Lab, LabInstance
 from tests.support.lab.replication import is_replicating, replicate
-from tests.support.operator import suite_of, is_read_only, named_shop, promote_by_hand
+from tests.support.operator import is_read_only, named_shop, promote_by_hand, suite_of
 from tests.support.recovery.lab_world import insert, rows
 from tests.support.suite import Suite
 

@@ -91,6 +91,7 @@ def of_refusal(action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted: {reason}", remedy)
     if not action.is_reported and any(candidate.refusal is Refusal.LOSS for candidate in plan.candidates):
         accept = f"primacy policy set {action.finding.cluster_id} --loss availability-first --reason WHY"
+        accept = f"primacy failover {action.server}" if action.row is Row.FAILED else accept
         remedy = f"start {action.server} with its data; or `{accept}` gives up what no replica has"
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, f"{action.finding.description}; {reason}", remedy)
     if action.kind is RecoveryKind.RESTARTED_PRIMARY and plan.refusal is PlanRefusal.NOT_ENABLED:

@@ -25,7 +25,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import Held, applied_all, by_position, has_own_transactions
 from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
-from services.recovery.core.situation import Situation, dead_between, descendants_below
+from services.recovery.core.situation import Situation, dead_between, descendants_below, is_absent
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -153,6 +153,8 @@ def _loss_veto(situation: Situation, successor: Instance, loss: Loss) -> Veto | 
         return Refusal.LOSS, wait
     if situation.policy.is_strict and (is_unacknowledged(loss) or has_every_copy(situation, successor, loss)):
         return None
+    if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):
+        return None  # An operator has declared that its data will not return.
     return loss_veto(loss, situation.policy)
 
 
