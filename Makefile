@@ -168,8 +168,9 @@ simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]
 	@$(PYTHON) -m tests.raft_simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
 
-mutants: setup ## Break each clause of recovery's guards and each rule of consensus once; a test must fail
+mutants: setup ## Break recovery's guards and the rules of consensus, and put former faults back; each must be detected
 	@$(PYTHON) -m tests.simulation.guard_mutants
+	@$(PYTHON) -m tests.simulation.mutants
 	@$(PYTHON) -m tests.raft_simulation.mutants
 
 chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUTES=5 [SEED=1], or until KILLS=500

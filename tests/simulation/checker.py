@@ -117,8 +117,10 @@ class Checker:
         cluster.owed &= server.data.rows
 
     def on_loss_accepted(self) -> None:
-        """Record that an operator has given up what the primaries lack."""
+        """Record that an operator has given up what the published primaries lack."""
         for cluster in self.clusters:
+            if cluster.published in cluster.members:
+                cluster.rightful = cluster.published
             cluster.owed &= cluster.rightful.data.rows
 
     # Changes by primacy.

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from services.analysis.core.rules import RULES
+from services.recovery.core.cluster.decision import Row
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.safety.single_writer import Waiver
@@ -16,12 +17,13 @@ from tests.simulation.scenario import FAULTS
 TABLES: Final = {
     "faults": [str(fault) for fault in FAULTS],
     "rules": list(dict.fromkeys(rule.kind.name.lower() for rule in RULES)),
+    "rows": [row.name.lower() for row in Row],
     "recoveries": [kind.value for kind in RecoveryKind],
     "steps": [kind.value for kind in StepKind],
     "waivers": [waiver.name.lower() for waiver in Waiver],
     "claims": ["failover", "promise", "proven_none", "bounded", "unknown", "remedy"],
 }
-"""What can be reached, by table."""
+"""What can be reached, by table. A row of the decision counts once per round: it applies again on each change."""
 
 
 @dataclass(slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -27,6 +28,7 @@ from services.gateway.settings import GatewaySettings
 from services.recovery import assemble as recovery
 from services.recovery.__main__ import store_access
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.decision import Row
 from services.recovery.integrations.publish.proxysql import ProxysqlAccount
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.configuration import read_settings
@@ -85,6 +87,8 @@ class Node:
         self.processes: dict[Service, Process] = {}
         self.recovery: recovery.RecoveryService | None = None
         self.routing: Routing | None = None
+        self.row_counts: list[Counter[Row]] = []
+        """The rows of the decision that have applied, for each process of recovery."""
         self._installation = installation
         self._world = installation.world
         self._world.sites[self.host] = site
@@ -185,6 +189,7 @@ class Node:
             proxysql_account=ProxysqlAccount(settings.proxysql_user, str),
         )
         async with recovery.assemble(settings, ports) as self.recovery:
+            self.row_counts.append(self.recovery.app.decisions.row_counts)
             process.serve(self.address.endpoint(Service.RECOVERY), self.recovery.api)
             await self.recovery.run()
 

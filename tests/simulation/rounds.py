@@ -28,7 +28,7 @@ from tests.simulation.nemesis import Nemesis
 from tests.simulation.processes import Process
 from tests.simulation.promises import kill_any_server
 from tests.simulation.scenario import Scenario
-from tests.simulation.workstation import alternatives
+from tests.simulation.workstation import alternatives, gives_up_writes
 
 _SETTLE_S: Final = 25.0
 _QUIET_S: Final = 3.0
@@ -97,6 +97,8 @@ async def _play(scenario: Scenario, verbose: bool, script: Script) -> Outcome:
         await world.until(lambda: phases.done() or checker.is_runaway)
         for crash in world.crashes:
             checker.violate(Violation.CRASH, "".join(traceback.format_exception(crash, limit=-4)))
+        for row in {row for node in fleet.nodes for counts in node.row_counts for row in counts}:
+            checker.coverage.count("rows", row.name.lower())
         facts = world.timeline, [(server.data.history, server.data.logged_s) for server in world.servers]
         digest = hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
     return Outcome(scenario, dict(checker.violations), list(world.timeline), deepcopy(checker.coverage), digest)
@@ -201,7 +203,7 @@ async def _follow_remedies(fleet: Fleet) -> None:
         for line in commands:
             fleet.checker.on_fault()
             is_accepted = await primacy.run(line)
-            if is_accepted and line.startswith("acknowledge --rewind"):  # Its remedy says that this accepts the loss.
+            if is_accepted and gives_up_writes(remedies, line):
                 fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
     if not _is_whole(fleet):

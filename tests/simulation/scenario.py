@@ -1,11 +1,13 @@
 """What a seed stands for: clusters, a policy, and faults with their times. Pure.
 
 Layouts, policies and actions are those of `make faults`. Each seed first draws a subset of the actions, so that a few
-of them meet often (Groce et al., "Swarm Testing", 2012).
+of them meet often (Groce et al., "Swarm Testing", 2012). Circumstances that need several faults in a certain order are
+too rare even so: three of four blocks of seeds have a `Theme`.
 """
 
 from __future__ import annotations
 
+import enum
 import random
 from dataclasses import dataclass, replace
 from typing import Final
@@ -16,6 +18,7 @@ from tests.support.sites import Layout, OptionFile, SemiSync
 
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _CASCADE_EVERY: Final = 10
+_BLOCK: Final = 1000
 _TOPOLOGIES: Final = {
     "p@dc1 -> r1@dc2 r2@dc3": 10,
     "p@dc1 -> r1@dc2": 3,
@@ -90,6 +93,19 @@ _FREQUENT: Final = (
     Action.RESTART_IN_DOWNTIME,
 )
 """Actions that move or hide a role. Most faults of the product need one of them, so more seeds have them."""
+
+
+class Theme(enum.IntEnum):
+    """What the rounds of a block of 1,000 seeds have in common. The blocks repeat in this order."""
+
+    NONE = 0
+    PROMOTION_BY_HAND = 1
+    RETURN_OF_PRIMARY = 2
+    POWER_CUT_AFTER_PROMOTION = 3
+
+    @classmethod
+    def of(cls, seed: int) -> Theme:
+        return cls(seed // _BLOCK % len(cls))
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +187,70 @@ class Scenario:
 
 def draw(seed: int) -> Scenario:
     """Return the scenario of a seed."""
+    scenario, chance = _draw_freely(seed), random.Random(f"theme {seed}")
+    match Theme.of(seed):
+        case Theme.NONE:
+            return scenario
+        case Theme.PROMOTION_BY_HAND:
+            scenario = _promotion_by_hand(scenario, chance)
+        case Theme.RETURN_OF_PRIMARY:
+            scenario = _return_of_primary(scenario, chance)
+        case Theme.POWER_CUT_AFTER_PROMOTION:
+            scenario = _power_cut_after_promotion(scenario, chance)
+    return replace(scenario, has_stale_clients=True)
+
+
+def _event(chance: random.Random, action: Action, pause_s: float, hold_s: float | None = None) -> Event:
+    needs_replica = action in (Action.SWITCHOVER, Action.PROMOTE_BY_SQL)
+    return Event(Fault(action, secondary=needs_replica), pause_s, hold_s, chance.getrandbits(32))
+
+
+def _promotion_by_hand(scenario: Scenario, chance: random.Random) -> Scenario:
+    """An operator promotes a replica or a former primary, often because policy has refused the failover."""
+    before = [_event(chance, Action.SWITCHOVER, 0)] if chance.random() < 0.5 else []
+    after = scenario.events[-1:] if chance.random() < 0.3 else ()
+    return replace(
+        scenario,
+        events=(*before, _event(chance, Action.PROMOTE_BY_SQL, chance.uniform(1, 3)), *after),
+        policy=weighted(chance, {Policy.DEFAULT: 2, Policy.LOSSLESS: 1, Policy.BOUNDED: 1, Policy.FENCE: 1}),
+        last_pause_s=chance.uniform(4, 12),
+    )
+
+
+def _return_of_primary(scenario: Scenario, chance: random.Random) -> Scenario:
+    """A replaced primary returns while a second fault delays its fence."""
+    failures = {Action.KILL: 4, Action.KILL_AHEAD: 1, Action.VANISH: 2, Action.CUT_SITE: 1, Action.HANG: 1}
+    obstacles = (Action.RECOVERIES_OFF, Action.KILL_NODE, Action.HANG_QUORUM, Action.KILL)
+    failure = weighted(chance, failures)
+    failover_s = chance.uniform(0.5, 3) + (0 if failure in (Action.KILL, Action.KILL_AHEAD) else 8)
+    return_s, obstacle_s = sorted(chance.uniform(0.1, 6) for _ in range(2))
+    return replace(
+        scenario,
+        layout=replace(scenario.layout, privileged_clients=chance.random() < 0.5),
+        events=(
+            _event(chance, failure, chance.uniform(0, 2), failover_s + return_s),
+            _event(chance, chance.choice(obstacles), failover_s, obstacle_s),
+        ),
+        agents=chance.choice((Agents.NONE, Agents.ALL)),
+        last_pause_s=obstacle_s,
+    )
+
+
+def _power_cut_after_promotion(scenario: Scenario, chance: random.Random) -> Scenario:
+    """The power fails before the servers have synced their new roles."""
+    promotion = chance.choice((Action.SWITCHOVER, Action.KILL, Action.KILL_AHEAD))
+    return replace(
+        scenario,
+        layout=replace(scenario.layout, sync_binlog=int(chance.random() < 0.5)),
+        events=(
+            _event(chance, promotion, chance.uniform(0, 2), chance.choice((None, chance.uniform(0.5, 3)))),
+            _event(chance, Action.POWER_CUT, chance.uniform(0.5, 5), chance.uniform(0.1, 2)),
+        ),
+        last_pause_s=chance.uniform(2, 12),
+    )
+
+
+def _draw_freely(seed: int) -> Scenario:
     chance = random.Random(f"scenario {seed}")
 
     def sometimes(share: float) -> bool:

@@ -363,7 +363,7 @@ async def _promote(work: AnyWork) -> StepResult:
 
 async def _make_writable(work: AnyWork) -> StepResult:
     state = await work.read()
-    if state.channels_in_use:
+    if any(channel.source != work.command.step.source for channel in state.channels_in_use):
         raise StepFailed("it is no longer a primary")
     if state.read_only:
         is_restart = work.command.recovery.kind is RecoveryKind.RESTARTED_PRIMARY

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import pkgutil
 import subprocess
 import sys
 
 import pytest
 
 from tests.faults.claims import Violation
+from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.rounds import play
 from tests.simulation.scenario import draw
 
@@ -32,6 +34,17 @@ def test_a_seed_has_the_same_trace_in_another_process_with_another_hash_seed() -
     )
 
     assert other.stdout.endswith(f"digest {play(draw(2)).digest}\n"), other.stderr
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
+    function = pkgutil.resolve_name(mutant.function)
+    original = function.__code__
+
+    with mutant.applied():
+        assert function.__code__.co_code != original.co_code
+
+    assert function.__code__ is original
 
 
 @pytest.mark.parametrize(

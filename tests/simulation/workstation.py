@@ -29,6 +29,7 @@ HOST: Final = "workstation"
 _TIMEOUT_S: Final = 15.0
 _ALTERNATIVES: Final = re.compile(r"[;,] (?:or|otherwise|if) ")
 _COMMAND: Final = re.compile(r"`primacy ([^`]+)`")
+_GIVES_UP: Final = re.compile(r"gives (them )?up|acknowledge --rewind")
 _BY: Final = {"owner": "ann", "reason": "simulation"}
 _ENUMS: Final = {
     "--mode": "mode",
@@ -119,6 +120,13 @@ def alternatives(remedy: str) -> list[tuple[str, ...]]:
     return [tuple(filter(call_of, _COMMAND.findall(text))) for text in _ALTERNATIVES.split(remedy)]
 
 
+def gives_up_writes(remedies: Sequence[str], line: str) -> bool:
+    """Return whether a command is advised with the statement that it gives up what the published primary lacks."""
+    texts = (text for remedy in remedies for text in _ALTERNATIVES.split(remedy) if f"`primacy {line}`" in text)
+    # An adoption changes the primary, and its record must state the loss.
+    return not line.startswith("adopt") and any(_GIVES_UP.search(text) for text in texts)
+
+
 class Workstation:
     """A host outside the sites, from which an operator calls the nodes."""
 
@@ -178,12 +186,20 @@ class Workstation:
         return method(request, timeout=timeout_s)
 
     async def remedies(self) -> list[str]:
-        """Return what `primacy findings` and `primacy status` advise now, the most severe first."""
+        """Return what `primacy findings` and `primacy status` advise now, the most severe first.
+
+        The advice of `primacy blockers` counts only if another remedy refers to that command.
+        """
         findings = (await self._call(ANALYSIS, analysis_pb2.ListFindingsRequest())).findings
         health = await self._call(HEALTH, health_pb2.GetHealthRequest())
         conditions = (condition for cluster in health.clusters for condition in cluster.conditions)
         problems = sorted((*findings, *conditions), key=lambda problem: -problem.severity)
-        return list(dict.fromkeys(problem.remedy for problem in problems if problem.remedy))
+        blocked = (await self._call(RECOVERY, recovery_pb2.ListBlockersRequest())).blocked
+        remedies: list[str] = []
+        for problem in problems:
+            remedies += (blocker.unblocks for blocker in blocked if "`primacy blockers`" in problem.remedy)
+            remedies.append(problem.remedy)
+        return list(dict.fromkeys(filter(None, remedies)))
 
     async def count_findings(self, coverage: Coverage) -> None:
         """Count the findings of one node, until cancelled."""
