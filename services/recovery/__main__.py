@@ -23,9 +23,9 @@ from services.recovery.clients.lease_holder import LeaseChecks
 from services.recovery.clients.nodes import is_gateway_serving
 from services.recovery.controller.state import NodeState
 from services.recovery.core.hooks import Hooks
-from services.recovery.execute.executor import MysqlExecutor
-from services.recovery.execute.logins import LoginChecks
-from services.recovery.execute.queries import Credentials, ReplicationAccount
+from services.recovery.execute.accounts import Credentials, ReplicationAccount
+from services.recovery.execute.mysql.adapter import MysqlExecutor
+from services.recovery.execute.mysql.logins import LoginChecks
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.integrations.hooks.caller import open_hook_channel
 from services.recovery.integrations.notifications.messages import (

@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import grpc
 from primacy.recovery.v1 import hook_pb2, hook_pb2_grpc
 
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.operations import Operation
 from services.shared.topology.key import InstanceKey
+from tests.simulation.model.data import Data
 from tests.simulation.model.server import Server
+from tests.simulation.model.session import Session
 from tests.simulation.model.world import World
-from tests.simulation.work import Witness
 
 _COPY_S: Final = 2.0
+
+
+class Witness(Protocol):
+    """Sees each change by primacy at the moment when it takes effect."""
+
+    def before_operation(self, session: Session, operation: Operation, recovery: Recovery | None) -> None: ...
+
+    def before_copy(self, server: Server, copy: Data) -> None: ...
 
 
 async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) -> str:
@@ -33,6 +44,7 @@ async def copy_data(server: Server, donor_key: InstanceKey, witness: Witness) ->
 
     has_failed = await world.until(is_broken, _COPY_S)
     was_running = server.running
+    server.copies.append(not has_failed)
     server.kill()
     server.data = server.blank_data() if has_failed else donor.data.clone(old.server_uuid)
     server.data.server_uuid, server.data.persisted = old.server_uuid, old.persisted

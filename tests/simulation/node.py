@@ -38,12 +38,12 @@ from services.shared.runtime.telemetry import Telemetry
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap
+from tests.simulation.copies import Witness
 from tests.simulation.executor import ModelExecutor
 from tests.simulation.member import Member, new_store
 from tests.simulation.model.world import World
 from tests.simulation.prober import ModelProber
 from tests.simulation.processes import Process
-from tests.simulation.work import Witness
 
 SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
 
@@ -179,7 +179,9 @@ class Node:
             open_hook_channel=process.open_channel,
             set_serving=_ignore,
             add_audit_record=lambda _: None,
-            open_executor=lambda state, _: closing(ModelExecutor(process, state, self._installation.witness)),
+            open_executor=lambda state, _: closing(
+                ModelExecutor(process, state, self._installation.witness, settings.connect_timeout)
+            ),
             logins=lambda node, _: _Logins(node),
             gateway_serves=gateway_serves,
             telemetry=Telemetry(settings, "recovery"),

@@ -24,6 +24,7 @@ from services.shared.runtime.interceptors import behaviour_name
 from services.shared.runtime.system import SYSTEM
 from tests.simulation.model.loop import OWNER
 from tests.simulation.model.world import World
+from tests.simulation.threads import block_on
 
 T = TypeVar("T")
 
@@ -51,8 +52,9 @@ class Process:
         self._context.run(SYSTEM.set, self)
         self._context.run(OWNER.set, self)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = self.world.spawn(work, self._context.copy())
+    def spawn(self, work: Coroutine[Any, Any, T], context: contextvars.Context | None = None) -> asyncio.Task[T]:
+        """Start a task; `context` is a copy of that of another task of this process."""
+        task = self.world.spawn(work, self._context.copy() if context is None else context)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
@@ -116,6 +118,9 @@ class Process:
         """Return a time that makes work expensive, so that budgets allow little of it and rounds stay short."""
         self._cpu_s += _WORK_S
         return self._cpu_s
+
+    def sleep(self, seconds: float) -> None:
+        block_on(self, lambda: asyncio.sleep(seconds))
 
     def random_bits(self, count: int) -> int:
         return self._chance.getrandbits(count)

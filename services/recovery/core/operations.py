@@ -17,7 +17,7 @@ import msgspec
 from services.shared.mysql.change_source import LATER, ChannelConfig, change_channel, change_source, position_options
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
+from services.shared.mysql.read_only import ADMIT, BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -132,6 +132,13 @@ class RefuseAllWrites(SetReadOnly, frozen=True):
 
     def apply(self, instance: Instance) -> Instance:
         return altered(super().apply(instance), read_only_write_time=None)
+
+
+class AdmitWrites(Operation, frozen=True):
+    """MariaDB: ends the part of `RefuseAllWrites` that goes beyond `read_only`, and would also bind the applier."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (ADMIT,)
 
 
 class SetOfflineMode(Operation, frozen=True):
@@ -677,6 +684,15 @@ class InstallPlugin(Operation, frozen=True):
         return (f"INSTALL PLUGIN {self.name} SONAME {literal(PLUGIN_LIBRARIES[self.name])}",)
 
 
+class AllowDonor(Operation, frozen=True):
+    """MySQL: names the only server from which this one may be cloned."""
+
+    donor: InstanceKey
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL clone_valid_donor_list = {literal(str(self.donor))}",)
+
+
 class Clone(Operation, frozen=True):
     """MySQL: replaces all data with that of a donor, and restarts the server. The executor fills in the account."""
 
@@ -685,8 +701,7 @@ class Clone(Operation, frozen=True):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         donor = f"{literal(self.user)}@{literal(self.donor.host)}:{self.donor.port}"
-        allow = f"SET GLOBAL clone_valid_donor_list = {literal(str(self.donor))}"
-        return allow, f"CLONE INSTANCE FROM {donor} IDENTIFIED BY {MASK}"
+        return (f"CLONE INSTANCE FROM {donor} IDENTIFIED BY {MASK}",)
 
     def discards_relay_log(self, before: Instance) -> bool:
         return True

@@ -13,6 +13,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.operations import (
+    AllowDonor,
     ChangeSource,
     Clone,
     EnableEvent,
@@ -323,4 +324,4 @@ def attach_shown(instance: Instance, source: InstanceKey) -> Operations:
 
 def clone(donor: InstanceKey) -> Operations:
     """Return the operations of a clone. MySQL refuses it with `super_read_only`, and may restart writable after it."""
-    return PersistReadOnly(), SetReadOnly(True, administrators=False), Clone(donor)
+    return AllowDonor(donor), PersistReadOnly(), SetReadOnly(True, administrators=False), Clone(donor)

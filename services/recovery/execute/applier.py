@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.commands import ApplierCommand, ApplierResult, StepResult
@@ -27,8 +26,7 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import applied_all, by_position, channel_from
 from services.recovery.execute.commits import release_read_lock
-from services.recovery.execute.queries import changes_data, end_of_log, read_server
-from services.recovery.execute.session import FencedSession
+from services.recovery.execute.session import Applier, Session
 from services.recovery.execute.steps import (
     AnyWork,
     ApplierWatch,
@@ -39,19 +37,10 @@ from services.recovery.execute.steps import (
     while_writes_wait,
 )
 from services.recovery.execute.waiting import pauses, polls
-from services.shared.mysql.dialect import literal
 from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.results import Row
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-
-_IDLE: Final = (
-    "SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator c"
-    " WHERE c.SERVICE_STATE = 'ON' AND c.PROCESSING_TRANSACTION = '' AND c.CHANNEL_NAME = {channel}"
-    " AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker w"
-    " WHERE w.CHANNEL_NAME = c.CHANNEL_NAME AND w.APPLYING_TRANSACTION <> '')"
-)
 
 
 def with_checkpoint(
@@ -66,7 +55,7 @@ def with_checkpoint(
         return state
     if not work.session.dialect.names_transactions or not is_there(as_if_applied(state, channel)):
         return state
-    if not work.session.query(_IDLE.format(channel=literal(channel.name)))[0]:
+    if not work.session.is_applier_idle(channel.name):
         return state
     work.send(sequences.stop_applying(state, source))
     stopped = work.read()
@@ -82,40 +71,6 @@ def as_if_applied(state: Instance, channel: ReplicationChannel) -> Instance:
     return replace(state, channels=tuple(applied if other is channel else other for other in state.channels))
 
 
-_APPLIERS: Final = (
-    "SELECT c.CHANNEL_NAME AS channel, t.PROCESSLIST_ID AS id, a.LAST_PROCESSED_TRANSACTION = '' AS alone,"
-    " EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker w"
-    " WHERE w.CHANNEL_NAME = c.CHANNEL_NAME AND w.APPLYING_TRANSACTION <> ''"
-    " AND w.APPLYING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP <> c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP)"
-    " AS busy"
-    " FROM performance_schema.replication_connection_status c"
-    " JOIN performance_schema.replication_applier_status_by_coordinator a USING (CHANNEL_NAME)"
-    " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
-    " WHERE c.SERVICE_STATE = 'OFF' AND c.QUEUEING_TRANSACTION <> ''"
-    " AND a.PROCESSING_TRANSACTION = c.QUEUEING_TRANSACTION"
-    " AND a.PROCESSING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
-    " AND c.LAST_QUEUED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP <> c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
-)
-"""MySQL: coordinators of appliers that wait for the rest of a transaction.
-
-Without GTID all transactions have the name `ANONYMOUS`, and are distinguished by their commit time on the source. Two
-consecutive ones may have the same microsecond; these are not taken for a half transaction. `alone`: the applier has
-found nothing else since its start. `busy`: a worker is still applying an earlier transaction.
-
-"""
-_COORDINATORS: Final = (
-    "SELECT a.CHANNEL_NAME AS channel, t.PROCESSLIST_ID AS id"
-    " FROM performance_schema.replication_applier_status_by_coordinator a"
-    " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
-)
-"""MySQL 5.7 does not show what an applier waits for. Only parallel appliers block a stop, and have a coordinator."""
-_LEFT: Final = "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_ID IN ({appliers})"
-_HALVES: Final = "SELECT 1 FROM performance_schema.replication_connection_status WHERE QUEUEING_TRANSACTION <> ''"
-_APPLIES_SERIALLY: Final = "SELECT @@GLOBAL.slave_parallel_threads = 0 AS serially"
-_HAS_READ_ALL: Final = "Slave has read all relay log"
-"""MariaDB has no state number for this. An applier without workers has then applied everything it read."""
-
-
 def end_waiting_appliers(work: AnyWork, channel: str | None = None) -> None:
     """Kill the appliers of a MySQL replica that wait for the rest of a transaction and are about to be stopped.
 
@@ -124,32 +79,30 @@ def end_waiting_appliers(work: AnyWork, channel: str | None = None) -> None:
     Args:
         channel: The only channel that is stopped, and so the only one that is started again; None: all are stopped.
     """
-    appliers = work.session.query(_APPLIERS if work.session.dialect.names_transactions else _COORDINATORS)[0]
-    _end(work, (row for row in appliers if channel in (None, row["channel"])))
+    _end(work, (applier for applier in work.session.waiting_appliers() if channel in (None, applier.channel)))
 
 
-def _end(work: AnyWork, appliers: Iterable[Row]) -> bool:
+def _end(work: AnyWork, appliers: Iterable[Applier]) -> bool:
     """Return whether appliers were killed: this may require the privilege `SYSTEM_USER`."""
-    ended = [int(row["id"]) for row in appliers]
+    ended = [applier.id for applier in appliers]
     killed = [work.session.kill(applier, work.guard) for applier in ended]
     return not ended or (all(killed) and _are_gone(work, ended))
 
 
-def _are_gone(work: AnyWork, appliers: Iterable[int]) -> bool:
+def _are_gone(work: AnyWork, appliers: list[int]) -> bool:
     """Return whether killed appliers end soon.
 
     If an applier gets a stop request first, it waits for the rest of the transaction after all, because it checks for a
     stop before it checks for a kill.
     """
-    left = _LEFT.format(appliers=", ".join(str(applier) for applier in appliers))
-    return any(not work.session.query(left)[0] for _ in polls(work.limits.freeze))
+    return any(not work.session.has_threads(appliers) for _ in polls(work.limits.freeze))
 
 
 def may_have_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> bool:
     """Return whether a replica without GTID may have received half a transaction at the end."""
     if applied_all(state, source):
         return False
-    return not work.session.dialect.names_transactions or bool(work.session.query(_HALVES)[0])
+    return not work.session.dialect.names_transactions or work.session.has_half_transaction()
 
 
 def without_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> Instance:
@@ -181,17 +134,13 @@ def without_partial_transaction(work: AnyWork, state: Instance, source: Instance
 def _stop_at_partial_transaction(work: AnyWork, channel: str) -> bool | None:
     """Kill the applier; return whether only a half transaction is left. None: no applier waits for the rest of one."""
     if work.session.dialect.mariadb:
-        return _has_read_all(work, channel) or None
+        return work.session.has_read_all(channel) or None
     if not work.session.dialect.names_transactions:
         return None
-    waiting = [row for row in work.session.query(_APPLIERS)[0] if row["channel"] == channel and not row["busy"]]
-    return bool(waiting[0]["alone"]) if waiting and _end(work, waiting) else None
-
-
-def _has_read_all(work: AnyWork, channel: str) -> bool:
-    (serially,), channels = work.session.query(_APPLIES_SERIALLY, "SHOW ALL SLAVES STATUS")
-    (state,) = (str(row["Slave_SQL_Running_State"]) for row in channels if row["Connection_name"] == channel)
-    return bool(serially["serially"]) and state.startswith(_HAS_READ_ALL)
+    waiting = [
+        applier for applier in work.session.waiting_appliers() if applier.channel == channel and not applier.is_busy
+    ]
+    return waiting[0].is_alone if waiting and _end(work, waiting) else None
 
 
 def drain_relay_log(work: Work[ApplierCommand]) -> StepResult:
@@ -253,7 +202,7 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
     channel = channel_from(state, work.command.source)
     if channel is None or channel.executed_position is None or state.read_only is not True:
         return None
-    own = end_of_log(work.session)
+    own = work.session.end_of_log()
     return None if own is None else PromotionPosition(channel.executed_position, own)
 
 
@@ -293,8 +242,8 @@ def _source_position(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tu
     """Return the end position of a source's binary log, or why it cannot be used."""
     try:
         with work.reader(source) as session:
-            state = read_server(session, Instance(source))
-            place = end_of_log(session)
+            state = session.read_server(Instance(source))
+            place = session.end_of_log()
     except MysqlError as error:
         return None, f"{source} could not be read: {describe(error)}"
     if blocked and state.read_only is not True:
@@ -308,12 +257,12 @@ def has_reached(replica: Instance, source: InstanceKey, place: BinlogPosition) -
     return stands is not None and not place.follows(stands)
 
 
-def reaches(work: AnyWork, replica: FencedSession, source: FencedSession, within: timedelta) -> bool:
+def reaches(work: AnyWork, replica: Session, source: Session, within: timedelta) -> bool:
     """Return whether a replica soon has all changes that its source has now."""
-    place = end_of_log(source)
+    place = source.end_of_log()
     if place is None:
         return False
-    return any(has_reached(read_server(replica, Instance(replica.key)), source.key, place) for _ in polls(within))
+    return any(has_reached(replica.read_server(Instance(replica.key)), source.key, place) for _ in polls(within))
 
 
 def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:
@@ -329,6 +278,6 @@ def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: 
         return True
     try:
         with work.reader(source) as session:
-            return not changes_data(session, place, stands)
+            return not session.changes_data(place, stands)
     except MysqlError:
         return False

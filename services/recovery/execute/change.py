@@ -1,19 +1,17 @@
-"""Runs the steps of topology changes, and reads what only their planners need. Runs in a thread.
+"""Runs the steps of topology changes. Runs in a thread.
 
 A statement may need a position that is known only after replication stops: it is read right before.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.change.change_context import QuerySession, ServerDetails
 from services.recovery.core.commands import StepResult
-from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
     ChangeSource,
@@ -32,16 +30,12 @@ from services.recovery.core.operations import (
 from services.recovery.core.positions import applied_all
 from services.recovery.core.replicate_from import changed_settings
 from services.recovery.execute.applier import has_reached
-from services.recovery.execute.queries import Credentials, end_of_log, read_server, read_settings
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
 from services.recovery.execute.replicas import await_replicating
-from services.recovery.execute.session import FencedSession
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, thread_errors
 from services.recovery.execute.switchover import copied_channel, has_executed
 from services.recovery.execute.waiting import polls
-from services.shared.mysql.dialect import literal
-from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
-from services.shared.mysql.results import Row
+from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 
@@ -51,7 +45,7 @@ _LOCK_TIMEOUT: Final = timedelta(seconds=3)
 
 def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
-    step, before = work.command.step, read_settings(work.session, work.read())
+    step, before = work.command.step, work.session.read_settings(work.read())
     for expected in step.operations_of(ExpectSource):
         channel = channel_named(before, expected.channel)
         if channel is None or channel.source not in (expected.source, step.source):
@@ -88,7 +82,7 @@ def _start(work: AnyWork, start: StartReplica) -> None:
     except StepFailed as failed:
         if not is_damaged(failed):
             raise
-        channel = channel_named(read_settings(work.session, work.read()), start.channel)
+        channel = channel_named(work.session.read_settings(work.read()), start.channel)
         if channel is None or not channel.gtid_positioning:
             raise
         renew_relay_log(work, channel)
@@ -104,6 +98,8 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation.at(_position(work, operation.position_of)))
         case ChangeSource() if operation.config.password is not None:
             work.send(operation, password=_password(work, operation))
+        case ExpectSource():
+            pass  # It was checked before the first change.
         case StartReplica():
             _start(work, operation)
         case SetReadOnly():
@@ -129,9 +125,9 @@ def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) ->
     is_here = of.instance == work.instance.key
     with nullcontext(work.session) if is_here else work.reader(of.instance) as session:
         if of.own_log:
-            position = end_of_log(session)
+            position = session.end_of_log()
         else:
-            channel = channel_named(read_server(session, Instance(of.instance)), channel_name)
+            channel = channel_named(session.read_server(Instance(of.instance)), channel_name)
             position = channel.executed_position if channel is not None else None
     if position is None:
         raise StepFailed(f"{of.instance} reports no position: try again after it has received an event")
@@ -171,7 +167,7 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
     """Return the test for the goal of a wait; a position of another server is read now."""
     if isinstance(wait, WaitForTransactions):
         with work.reader(wait.of) as session:
-            gtids = read_server(session, Instance(wait.of)).executed_gtid_set
+            gtids = session.read_server(Instance(wait.of)).executed_gtid_set
         return lambda state: has_executed(state, gtids)
     if channel is None:
         raise StepFailed(thread_errors(None))
@@ -182,53 +178,3 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
         stopped = position, ThreadState.OFF
         return lambda state: any((now.executed_position, now.sql_state) == stopped for now in state.channels)
     return lambda state: has_reached(state, channel.source, position)
-
-
-_SESSION: Final = (
-    "SELECT ID, USER, COMMAND, USER = SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS OURS"
-    " FROM information_schema.processlist WHERE ID = "
-)
-_FAILED: Final = (
-    "SELECT {column} AS gtid FROM performance_schema.replication_applier_status_by_worker"
-    " WHERE LAST_ERROR_NUMBER <> 0 AND CHANNEL_NAME = {channel}"
-)
-
-
-def read_details(
-    session: FencedSession, credentials: Credentials, request: ChangeRequest, instance: Instance
-) -> ServerDetails:
-    """Return what only the planner of this kind of change needs."""
-    names = [request.channel, *(channel.name for channel in instance.channels), ""]
-    channel = next(name for name in names if name is not None)
-    match request.kind:
-        case ChangeKind.PURGE_BINARY_LOGS:
-            rows = session.query("SHOW BINARY LOGS")[0]
-            return ServerDetails(binary_logs=tuple(str(row["Log_name"]) for row in rows))
-        case ChangeKind.KILL_QUERY:
-            return ServerDetails(session=_session(session.query(f"{_SESSION}{request.connection_id:d}")[0]))
-        case ChangeKind.SKIP_TRANSACTION:
-            return ServerDetails(failed_transaction=_failed_transaction(session, channel))
-        case ChangeKind.MAKE_CO_PRIMARY:
-            account = credentials.find(session, channel)
-            return ServerDetails(replication_user=account.user if account is not None else "")
-        case _:
-            return ServerDetails()
-
-
-def _session(rows: Sequence[Row]) -> QuerySession | None:
-    if not rows:
-        return None
-    row = rows[0]
-    return QuerySession(int(row["ID"]), str(row["USER"]), str(row["COMMAND"]), ours=bool(row["OURS"]))
-
-
-def _failed_transaction(session: FencedSession, channel: str) -> str:
-    dialect = session.dialect
-    if dialect.mariadb:  # Its table has no such column.
-        return ""
-    column = "APPLYING_TRANSACTION" if dialect.names_transactions else "LAST_SEEN_TRANSACTION"
-    try:
-        rows = session.query(_FAILED.format(column=column, channel=literal(channel)))[0]
-    except (PrivilegeMissing, StatementFailed):
-        return ""
-    return str(rows[0]["gtid"]) if rows else ""

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from typing import Final
-
 from services.recovery.core.commands import StepResult
 from services.recovery.core.operations import (
     InstallSemiSync,
@@ -16,18 +13,10 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import applied_all
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.execute.queries import read_configuration
 from services.recovery.execute.replicas import await_replicating
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import ServerTimeout
-from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ThreadState
-
-_GTIDS: Final = (
-    "SELECT @@GLOBAL.gtid_mode AS mode, @@server_uuid AS uuid, @@GLOBAL.gtid_owned AS owned,"
-    " @@GLOBAL.gtid_executed AS executed"
-)
-"""A GTID is first owned and then executed, so this order misses none."""
 
 
 def configure(work: AnyWork) -> StepResult:
@@ -51,7 +40,7 @@ def configure(work: AnyWork) -> StepResult:
             raise
     if step.operations_of(StartReplica):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
-    return work.done(step.purpose, read_configuration(work.session, work.read()))
+    return work.done(step.purpose, work.session.read_configuration(work.read()))
 
 
 def _commit_empty_transaction(work: AnyWork) -> None:
@@ -59,11 +48,9 @@ def _commit_empty_transaction(work: AnyWork) -> None:
 
     If another transaction takes that GTID first, the server skips this one, and the other has the same effect.
     """
-    (row,) = work.session.query(_GTIDS)[0]
-    if row["mode"] != "ON":  # A replica that connects with a file position acknowledges everything before it.
+    gtid = work.session.next_gtid()
+    if gtid is None:  # A replica that connects with a file position acknowledges everything before it.
         return
-    owned = re.sub(r"#\d+", "", str(row["owned"]))  # Without the IDs of the owning threads.
-    gtid = (MysqlGtidSet.parse(owned) | MysqlGtidSet.parse(str(row["executed"]))).next_gtid(str(row["uuid"]))
     try:
         work.send_all((ReleaseCommits(gtid),))
     except BaseException:

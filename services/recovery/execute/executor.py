@@ -1,4 +1,4 @@
-"""Runs commands on servers with pymysql: the only component that changes them.
+"""Runs commands on servers: the only component that changes them.
 
 Threads are in separate pools, so that a hung primary or a long clone never delays other servers. Each instance has one
 session under the fencing token of the recovery (see `session.py`), opened in advance while the registration is
@@ -33,36 +33,30 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.operations import sql_of
 from services.recovery.core.positions import by_position
 from services.recovery.core.situation import unreadable
 from services.recovery.execute import rebuild, switchover
+from services.recovery.execute.adapter import Adapter, Threads
 from services.recovery.execute.applier import drain_relay_log
-from services.recovery.execute.change import change, read_details
+from services.recovery.execute.change import change
 from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.configure import configure
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
-from services.recovery.execute.queries import (
-    privileged_clients,
-    read_configuration,
-    read_server,
-)
 from services.recovery.execute.rejoin import attach
 from services.recovery.execute.replicas import freeze, reconnect
 from services.recovery.execute.rescue import end_rescue, rescue
-from services.recovery.execute.session import FencedSession, IdleSessions, SessionSlot, end_statement
+from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.execute.slots import IdleSessions, SessionSlot
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, retry_policy, what_differs
 from services.recovery.execute.waiting import (
     NoAnswer,
     RetryPolicy,
     TimeLimit,
-    answered_attempt,
     is_back_before,
     is_transient,
 )
 from services.recovery.export.errors import ExportFailed
-from services.recovery.export.transactions import changes_data
 from services.recovery.ports import LockOut
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.errors import (
@@ -74,7 +68,6 @@ from services.shared.mysql.errors import (
     StatementFailed,
 )
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -115,6 +108,8 @@ _HUNG_CONNECT_TIMEOUT: Final = timedelta(seconds=15)
 """Longest wait for a hung server to accept a connection, before a new attempt."""
 _HUNG_SERVER_TIMEOUT: Final = timedelta(hours=1)
 """Longest wait for an answer of a hung server on an open session."""
+_IDLE_THREADS: Final = 2
+"""Number of threads that open idle sessions; no step waits for them."""
 _HUNG_THREADS: Final = 8
 """Number of threads that only wait for hung servers."""
 _CLONE_THREADS: Final = 64
@@ -123,31 +118,28 @@ _OVERFLOW_THREADS, _MAX_OVERFLOW_THREADS = 64, 256
 """Usual and maximum number of threads for the replicas of primaries that have more replicas than `server_threads`: the
 maximum is more than discovery adds in one cluster. An attacker can add hundreds that respond slowly: they must not
 delay the others."""
-_SIDE_BUDGET: Final = timedelta(milliseconds=200)
 
 
-class MysqlExecutor:
-    """An `Executor` for MySQL and MariaDB servers. Create it in the event loop's thread; call `stop` at the end."""
+class StepExecutor:
+    """The `Executor`, for the servers of an adapter. Create it in the event loop's thread; call `stop` at the end."""
 
-    def __init__(self, settings: ExecutorSettings) -> None:
+    def __init__(self, settings: ExecutorSettings, adapter: Adapter) -> None:
         self._settings = settings
-        self._servers = TaskThreads.started(settings.server_threads, "servers")
-        self._overflow = TaskThreads.started(_OVERFLOW_THREADS, "overflow", _MAX_OVERFLOW_THREADS)
-        self._fences = TaskThreads.started(settings.fence_threads, "fences")
-        self._hung = TaskThreads(_HUNG_THREADS, thread_name_prefix="hung")
-        self._clones = TaskThreads(_CLONE_THREADS, thread_name_prefix="clones")
+        self._adapter = adapter
+        self._servers = adapter.threads("servers", settings.server_threads, started=settings.server_threads)
+        self._overflow = adapter.threads("overflow", _MAX_OVERFLOW_THREADS, started=_OVERFLOW_THREADS)
+        self._fences = adapter.threads("fences", settings.fence_threads, started=settings.fence_threads)
+        self._hung = adapter.threads("hung", _HUNG_THREADS)
+        self._clones = adapter.threads("clones", _CLONE_THREADS)
         self._pools = {StepKind.FENCE: self._fences, StepKind.EXPORT: self._clones, StepKind.COPY: self._clones}
         self._slots: dict[InstanceKey, SessionSlot] = {}
-        self._idle = IdleSessions(settings.session)
-        self._waiting: set[FencedSession] = set()
+        self._idle = IdleSessions(adapter.session, adapter.threads("idle", _IDLE_THREADS))
+        self._waiting: list[Session] = []
         self._fence_connection = replace(
             settings.connection, connect_timeout=settings.fence_timeout, read_timeout=settings.fence_timeout
         )
         self._hung_connection = replace(
             settings.connection, connect_timeout=_HUNG_CONNECT_TIMEOUT, read_timeout=_HUNG_CONNECT_TIMEOUT
-        )
-        self._side_connection = replace(
-            settings.connection, connect_timeout=_SIDE_BUDGET, read_timeout=_SIDE_BUDGET, write_timeout=_SIDE_BUDGET
         )
 
     def prepare(self, failed: Instance, replicas: Sequence[Instance], token: int) -> None:
@@ -159,7 +151,7 @@ class MysqlExecutor:
             slot.in_overflow = len(replicas) > self._settings.server_threads
             self._pool_of(replica.key).submit(self._open_ahead, slot, replica.key, self._settings.connection, token)
 
-    def _pool_of(self, key: InstanceKey) -> TaskThreads:
+    def _pool_of(self, key: InstanceKey) -> Threads:
         slot = self._slots.get(key)
         return self._overflow if slot is not None and slot.in_overflow else self._servers
 
@@ -171,28 +163,26 @@ class MysqlExecutor:
         idle = self._idle.take(instance.key, token)
         if idle is not None:
             answer = asyncio.create_task(self._answer(idle, instance, lock_out))
-            if not await is_back_before(answer, instance.key, _HUNG_SERVER_TIMEOUT):
+            if not await is_back_before(answer, self._adapter.answered_attempt(instance.key, _HUNG_SERVER_TIMEOUT)):
                 return await answer
             idle.abort()  # A query sent before the host was back would be retransmitted too late.
             await answer
-        elif await answered_attempt(instance.key, _HUNG_CONNECT_TIMEOUT) is None:
+        elif await self._adapter.answered_attempt(instance.key, _HUNG_CONNECT_TIMEOUT) is None:
             return unreadable(instance, "no connection in time")
-        session = self._settings.session(instance.key, token, self._hung_connection)
+        session = self._adapter.session(instance.key, token, self._hung_connection)
         return await self._answer(session, instance, lock_out)
 
-    async def _answer(self, session: FencedSession, instance: Instance, lock_out: LockOut) -> Instance:
-        self._waiting.add(session)
+    async def _answer(self, session: Session, instance: Instance, lock_out: LockOut) -> Instance:
+        self._waiting.append(session)
         try:
-            return await asyncio.get_running_loop().run_in_executor(
-                self._hung, self._await_answer, session, instance, lock_out
-            )
+            return await _in_thread(self._hung, self._await_answer, session, instance, lock_out)
         except asyncio.CancelledError:
             session.abort()
             raise
         finally:
-            self._waiting.discard(session)
+            self._waiting.remove(session)
 
-    def _await_answer(self, session: FencedSession, instance: Instance, wanted: LockOut) -> Instance:
+    def _await_answer(self, session: Session, instance: Instance, wanted: LockOut) -> Instance:
         try:
             if not session.is_open:
                 session.open()
@@ -200,7 +190,7 @@ class MysqlExecutor:
             planned = wanted() if writable and session.holds_lock else None
             if planned is not None:
                 self._lock_out(session, *planned)
-            state = read_server(session, instance)
+            state = session.read_server(instance)
         except MysqlError as error:
             session.close()
             return unreadable(instance, describe(error))
@@ -210,17 +200,17 @@ class MysqlExecutor:
         self._keep(session)
         return replace(state, read_only=False)
 
-    def _lock_out(self, session: FencedSession, step: Step, guard: LeaseGuard) -> None:
+    def _lock_out(self, session: Session, step: Step, guard: LeaseGuard) -> None:
         """Make a former primary read-only; everything that might block is left to its fence."""
         try:
-            for statement in sql_of(step.operations, session.dialect):
-                session.change_at_once(statement, guard, self._settings.limits.lock_out)
+            for operation in step.operations:
+                session.send_at_once(operation, guard, self._settings.limits.lock_out)
         except (LeaseLost, MysqlError) as problem:  # The fence that follows does this as well.
             log.warning("recovery.not_locked_out", extra={"instance": str(session.key), "problem": str(problem)})
         else:
             log.info("recovery.locked_out", extra={"instance": str(session.key)})
 
-    def _keep(self, session: FencedSession) -> None:
+    def _keep(self, session: Session) -> None:
         slot = self._slot(session.key)
         if slot.lock.acquire(blocking=False):
             try:
@@ -234,14 +224,13 @@ class MysqlExecutor:
     def _open_ahead(self, slot: SessionSlot, key: InstanceKey, settings: ConnectionSettings, token: int) -> None:
         with slot.use():
             try:
-                slot.get(token, partial(self._settings.session, key, token, settings)).take_if_free()
+                slot.get(token, partial(self._adapter.session, key, token, settings)).take_if_free()
             except (MysqlError, LeaseLost) as error:
                 slot.drop()  # The step that needs it will get and report the error.
                 slot.silence = error if isinstance(error, ServerTimeout) else None
 
     async def execute(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Run a command, or return its result if it was already run."""
-        loop = asyncio.get_running_loop()
         if isinstance(command, VerifyCommand):
             return await self._verify(command)
         if command.step.kind not in _STEPS:
@@ -251,7 +240,7 @@ class MysqlExecutor:
         pool = self._pools.get(command.step.kind) or self._pool_of(command.instance.key)
         limit = TimeLimit(self._longest(command))
         try:
-            return await loop.run_in_executor(pool, self._execute, command, guard, limit)
+            return await _in_thread(pool, self._execute, command, guard, limit)
         finally:
             limit.end()
 
@@ -260,7 +249,7 @@ class MysqlExecutor:
         assert command.instance is not None
         key, number, promotes = command.instance.key, command.step.number, command.step.kind is StepKind.PROMOTE
         slot, retry = self._slot(key), retry_policy(command, guard, self._settings.limits)
-        new_session = partial(self._settings.session, key, guard.token, self._connection(command))
+        new_session = partial(self._adapter.session, key, guard.token, self._connection(command))
         sent = unpromoted = False
         responds = not command.instance.reading.has_failed  # A server that is known to be down gets one attempt.
         problem, last = "", MysqlError(str(key), 0, "no answer in time")
@@ -290,7 +279,7 @@ class MysqlExecutor:
                     responds, session.retry = True, retry
                     session.changed = session.unpromoted = False  # Counts this step's statements only.
                     try:
-                        return _run(Work(command, session, guard, self._settings))
+                        return _run(Work(command, session, guard, self._settings, self._adapter))
                     except (ServerTimeout, ConnectionLost) as error:
                         unpromoted = session.changed and not sent and session.unpromoted
                         last, problem = error, describe(error)
@@ -367,44 +356,42 @@ class MysqlExecutor:
         """
         if not instance.reading.last_check_valid:
             within = self._settings.connection.connect_timeout
-            if await answered_attempt(instance.key, within) is None:
+            if await self._adapter.answered_attempt(instance.key, within) is None:
                 return unreadable(instance, "no connection in time")
         limit = TimeLimit(self._settings.limits.replica)
         try:
             pool = self._pool_of(instance.key)
-            return await asyncio.get_running_loop().run_in_executor(pool, self._read, instance, limit, settings)
+            return await _in_thread(pool, self._read, instance, limit, settings)
         finally:
             limit.end()
 
     async def privileged_clients(self, instance: Instance) -> set[str]:
         if instance.flavor is not Flavor.MARIADB or instance.stalled:
             return set()
-        return await self._ask(instance, privileged_clients, otherwise=set())
+        return await self._ask(instance, lambda session: session.privileged_clients(), otherwise=set())
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:
             return ServerDetails()
         if request.kind is ChangeKind.INJECT_EMPTY:
-            scan = partial(changes_data, instance.key, request.gtid_set, self._settings.connection)
+            scan = partial(self._adapter.changes_data, instance.key, request.gtid_set)
             try:
-                return ServerDetails(changes_data=await asyncio.get_running_loop().run_in_executor(self._clones, scan))
+                return ServerDetails(changes_data=await _in_thread(self._clones, scan))
             except ExportFailed:
                 return ServerDetails()
-        credentials = self._settings.credentials
-        read = partial(read_details, credentials=credentials, request=request, instance=instance)
-        return await self._ask(instance, read, otherwise=ServerDetails())
+        return await self._ask(instance, lambda session: session.read_details(request, instance), ServerDetails())
 
-    async def _ask(self, instance: Instance, read: Callable[[FencedSession], T], otherwise: T) -> T:
+    async def _ask(self, instance: Instance, read: Callable[[Session], T], otherwise: T) -> T:
         """Return what a function reads on a server; if that fails, return `otherwise`."""
 
         def ask() -> T:
             try:
-                with self._settings.session(instance.key, retry=self._retry_of(instance)) as session:
+                with self._adapter.session(instance.key, retry=self._retry_of(instance)) as session:
                     return read(session)
             except MysqlError:
                 return otherwise
 
-        return await asyncio.get_running_loop().run_in_executor(self._servers, ask)
+        return await _in_thread(self._servers, ask)
 
     def _read(self, instance: Instance, limit: TimeLimit, settings: bool) -> Instance:
         slot, retry = self._slots.get(instance.key), self._retry_of(instance)
@@ -414,17 +401,17 @@ class MysqlExecutor:
                 try:
                     if slot.session is not None and slot.session.is_open:
                         slot.session.retry = retry
-                        return read_server(slot.session, instance)
+                        return slot.session.read_server(instance)
                 except MysqlError as error:
                     slot.drop()
                     if isinstance(error, NoAnswer):
                         return unreadable(instance, describe(error))
-        session = self._settings.session(instance.key, retry=retry)
+        session = self._adapter.session(instance.key, retry=retry)
         limit.begin(session.abort)
         try:
             with session:
-                state = read_server(session, instance)
-                return read_configuration(session, state) if settings else state
+                state = session.read_server(instance)
+                return session.read_configuration(state) if settings else state
         except MysqlError as error:
             return unreadable(instance, describe(error))
 
@@ -433,7 +420,7 @@ class MysqlExecutor:
         return None if instance.reading.has_failed else RetryPolicy(self._settings.limits.replica)
 
     def _slot(self, key: InstanceKey) -> SessionSlot:
-        return self._slots.setdefault(key, SessionSlot())
+        return self._slots.setdefault(key, SessionSlot(self._adapter.lock()))
 
     def running(self, key: InstanceKey) -> str:
         slot = self._slots.get(key)
@@ -467,7 +454,7 @@ class MysqlExecutor:
 
     def _end_statement(self, key: InstanceKey, connection_id: int) -> None:
         try:
-            end_statement(key, self._side_connection, connection_id)
+            self._adapter.end_statement(key, connection_id)
         except MysqlError as error:
             log.info("recovery.statement_not_killed", extra={"instance": str(key), "problem": describe(error)})
 
@@ -482,6 +469,10 @@ class MysqlExecutor:
         self._fences.shutdown(wait=False)
         self._hung.shutdown(wait=False, cancel_futures=True)
         self._clones.shutdown(wait=False, cancel_futures=True)
+
+
+def _in_thread(pool: Threads, call: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    return asyncio.wrap_future(pool.submit(call, *arguments))
 
 
 def _run(work: AnyWork) -> StepResult:

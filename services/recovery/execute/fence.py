@@ -19,10 +19,9 @@ and locked out instead, and a later fence does the rest.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager, nullcontext, suppress
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -40,7 +39,6 @@ from services.recovery.core.operations import (
     SetReadOnly,
     SetSemiSync,
 )
-from services.recovery.execute.queries import how_read_only, lock_keeper, read_semi_sync, unbound_accounts
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -48,13 +46,11 @@ from services.recovery.execute.steps import (
     describe,
     end_application_sessions,
     keep_read_lock,
-    sessions,
 )
 from services.recovery.execute.waiting import polls
-from services.shared.mysql.commit_waits import BACKUP_LOCK, select_sessions, wait_cause
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.own_writes import own_position
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.server import Flavor, WaitCause
 
 WATCH: Final = timedelta(milliseconds=500)
@@ -65,12 +61,6 @@ _LONGEST_PENDING: Final = timedelta(seconds=2.5)
 """How long `super_read_only` may stay pending after that; a fence has 5 s in all."""
 _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
-_QUEUED: Final = "Waiting for global read lock"
-_LOCKING: Final = (_QUEUED, "Waiting for table flush", "Waiting for commit lock")
-_UNCOMMITTED: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_modified > 0"
-_LOCKED: Final = "SHOW GLOBAL VARIABLES LIKE 'offline_mode'"
-_BINLOG_CACHES: Final = "SHOW GLOBAL STATUS LIKE 'Binlog%cache_use'"
-_CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
 
 
 def fence(work: AnyWork) -> StepResult:
@@ -78,9 +68,10 @@ def fence(work: AnyWork) -> StepResult:
     if work.instance.stalled and _is_still_stalled(work):
         return _lock_out(work)
     # Not the operations of the step: a server may never have been read, or have restarted with other settings.
-    current = work.instance if work.session.dialect.mariadb else read_semi_sync(work.session, work.instance)
+    current = work.instance if work.session.dialect.mariadb else work.session.read_semi_sync(work.instance)
     operations, killed = sequences.make_read_only(current), 0
-    if _is_locked(work):
+    if not work.session.dialect.mariadb and "offline_mode" in work.session.refusing_variables():
+        # An earlier fence was started but not completed.
         operations = tuple(dict.fromkeys((*operations, AllowWriteTransactions(), SetOfflineMode(False))))
     try:
         for index, operation in enumerate(operations):
@@ -89,10 +80,10 @@ def fence(work: AnyWork) -> StepResult:
     except StepFailed as failed:
         remaining = work.sql(*failed.remaining)
         return FenceResult(work.number, StepState.FAILED, error=failed.error, remaining=remaining, refused=True)
-    state, wrote = work.read(), _wrote_since_start(work)
+    state, wrote = work.read(), work.session.wrote_since_start()
     outcome, writers = f"read-only; application sessions closed: {killed}", None
     if state.flavor is Flavor.MARIADB:  # One statement killed them, and does not return their number.
-        writers = unbound_accounts(work.session)
+        writers = work.session.unbound_accounts()
         outcome = f"{how_read_only(writers)}; application sessions were closed"
     return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(writers))
 
@@ -100,7 +91,7 @@ def fence(work: AnyWork) -> StepResult:
 def judged(work: AnyWork, fenced: FenceResult) -> FenceResult:
     """Return the result of a fence of MariaDB; it has failed if the server's own position cannot be stopped."""
     assert fenced.reading is not None
-    if fenced.reading.super_read_only or lock_keeper(work.session) is not None:
+    if fenced.reading.super_read_only or work.session.lock_keeper() is not None:
         return fenced
     position = own_position(fenced.reading)
     if all(own_position(work.read()) == position for _ in polls(WATCH)):
@@ -116,7 +107,7 @@ def _is_still_stalled(work: AnyWork) -> bool:
     known = work.instance.commit_wait
     if work.session.dialect.mariadb and known is not None and known.cause is WaitCause.DISK_FULL:
         return True  # A kill ends the wait for space, but the ordinary fence would still fail.
-    cause = wait_cause(work.session.query(select_sessions(work.session.dialect))[0], log_locked=True)
+    cause = work.session.wait_cause()
     return cause is not None and (cause.is_failure or cause is WaitCause.UNKNOWN)
 
 
@@ -128,7 +119,7 @@ def _lock_out(work: AnyWork) -> FenceResult:
             if not isinstance(operation, SetReadOnly):
                 work.send(operation, bound)
             elif not pending_fences(work):  # MariaDB completes it later; new writes queue behind it.
-                session.change_or_leave(work.sql(operation)[0], work.guard, bound, _GRACE)
+                session.send_or_leave(operation, work.guard, bound, _GRACE)
         problem = _why_not_locked_out(work)
     except ConnectionLost:
         raise  # MySQL aborts when a commit is killed that waits for space in the binary log.
@@ -141,15 +132,15 @@ def _lock_out(work: AnyWork) -> FenceResult:
 
 
 def _why_not_locked_out(work: AnyWork) -> str:
-    clients = {int(row["id"]) for row in application_sessions(work)}
+    clients = {client.id for client in application_sessions(work)}
     survivors = _writers_among(work, {client for client in clients if not work.session.kill(client, work.guard)})
     return f"session {survivors[0]} may be writing, and primacy's account may not end it" if survivors else ""
 
 
 def pending_fences(work: AnyWork) -> list[int]:
     """Return the sessions in which the fence of a stalled MariaDB server still waits to set `read_only`."""
-    own = (row for row in sessions(work) if row["user"] == row["me"])
-    return [int(row["id"]) for row in own if row["state"] == BACKUP_LOCK]
+    clients = work.clients() if work.session.dialect.mariadb else ()
+    return [client.id for client in clients if client.is_own and client.awaits_lock]
 
 
 def _send(work: AnyWork, operation: Operation) -> int:
@@ -167,29 +158,29 @@ def force_read_only(work: AnyWork, grace: timedelta) -> int:
 
     Raises:
         StatementFailed: It is still writable, and its commits wait for replicas as before.
-        LeaseLost, MysqlError: See `FencedSession.change`.
+        LeaseLost, MysqlError: See `Session.send`.
     """
     work.session.take(work.guard)
     with _pending(work, SetReadOnly(True), grace) as pending:
-        if _ends(pending, grace.total_seconds()):
+        if work.adapter.wait(pending, grace.total_seconds()):
             pending.result()
             return 0
-        with work.session.companion(work.settings.connection) as companion:
+        with work.companion() as companion:
             return _end_writes(replace(work, session=companion), pending, work.session.connection_id)
 
 
 def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
     """End the writes that a pending `super_read_only` waits for, or else cancel it; return the number of kills."""
-    deadline_s = time.monotonic() + _LONGEST_PENDING.total_seconds()
-    waits = read_semi_sync(work.session, work.instance).semi_sync.source_enabled
+    deadline_s = monotonic_s() + _LONGEST_PENDING.total_seconds()
+    waits = work.session.read_semi_sync(work.instance).semi_sync.source_enabled
     with _writes_queued(work) if waits else nullcontext(False) as queued:
-        clients = {int(row["id"]) for row in application_sessions(work)}
+        clients = {client.id for client in application_sessions(work)}
         killed = {client for client in clients if work.session.kill(client, work.guard)}
         survivors = _writers_among(work, clients - killed)
-        releases = queued and not survivors and not pending.done() and time.monotonic() < deadline_s
+        releases = queued and not survivors and not pending.done() and monotonic_s() < deadline_s
 
         def is_read_only() -> bool:
-            return _ends(pending, deadline_s - time.monotonic()) and pending.exception() is None
+            return work.adapter.wait(pending, max(deadline_s - monotonic_s(), 0)) and pending.exception() is None
 
         if release_commits(work, is_read_only) if releases else is_read_only():
             return len(killed)
@@ -211,65 +202,48 @@ def release_commits(work: AnyWork, is_read_only: Callable[[], bool]) -> bool:
             return True
         work.send(restore, bound)
     except (ServerTimeout, ConnectionLost):  # The statement may have taken effect, and its session is closed.
-        with suppress(MysqlError), work.session.companion(work.settings.connection) as session:
+        with suppress(MysqlError), work.companion() as session:
             replace(work, session=session).send(restore, bound)
         raise
     return False
-
-
-def _ends(pending: Future[None], timeout_s: float) -> bool:
-    return bool(wait([pending], max(timeout_s, 0)).done)
 
 
 @contextmanager
 def _writes_queued(work: AnyWork) -> Iterator[bool]:
     """Request the global read lock for the length of a block; yield whether new writes are known to queue."""
     with (
-        work.session.companion(work.settings.connection) as barrier,
+        work.companion() as barrier,
         _pending(replace(work, session=barrier), SetReadLock(True)) as request,
     ):
 
         def is_in_place() -> bool:
             if request.done():
                 return request.exception() is None
-            return any(row["id"] == barrier.connection_id and row["state"] in _LOCKING for row in sessions(work))
+            return any(client.id == barrier.connection_id and client.awaits_lock for client in work.clients())
 
         yield any(is_in_place() for _ in polls(work.limits.fence_statement))
         work.session.kill(barrier.connection_id, work.guard)
 
 
-@contextmanager
-def _pending(work: AnyWork, operation: Operation, grace: timedelta = timedelta()) -> Iterator[Future[None]]:
-    """Send a statement that waits for a lock from another thread; abort its session if it outlasts the block."""
-    (statement,), timeout = work.sql(operation), grace + _LOCK_TIMEOUT
+def _pending(
+    work: AnyWork, operation: Operation, grace: timedelta = timedelta()
+) -> AbstractContextManager[Future[None]]:
+    """Send an operation that waits for a lock, for the length of a block."""
+    timeout = grace + _LOCK_TIMEOUT
     work.limit_lock_waits(timeout)
-    with ThreadPoolExecutor(1, thread_name_prefix="pending") as pool:
-        pending = pool.submit(work.session.change, statement, work.guard, grace + work.limits.fence_statement, timeout)
-        try:
-            yield pending
-        finally:
-            if not pending.done():
-                work.session.abort()
+    return work.pending(operation, grace + work.limits.fence_statement, timeout)
 
 
 def _writers_among(work: AnyWork, connection_ids: set[int]) -> list[int]:
     """Return those sessions that may be committing, or could commit although new writes queue."""
     if not connection_ids:
         return []
-    active = [row for row in sessions(work) if row["command"] != "Sleep" and row["state"] != _QUEUED]
-    return sorted(connection_ids & {int(row["id"]) for row in (*active, *work.session.query(_UNCOMMITTED)[0])})
+    active = {client.id for client in work.clients() if not client.is_idle and not client.is_queued}
+    return sorted(connection_ids & (active | work.session.uncommitted()))
 
 
-def _is_locked(work: AnyWork) -> bool:
-    """Return whether applications are locked out because a fence was started but not completed."""
-    return any(row["Value"] == "ON" for row in work.session.query(_LOCKED)[0])
-
-
-def _wrote_since_start(work: AnyWork) -> bool | None:
-    """Return whether the server has written transactions of its own since its start; None = not reported.
-
-    Every transaction of a client uses one of two caches before it is written, and both are counted.
-    """
-    counted = work.session.query(_BINLOG_CACHES)[0]
-    counts = [int(row["Value"]) for row in counted if row["Variable_name"].lower() in _CACHE_COUNTERS]
-    return any(counts) if len(counts) == len(_CACHE_COUNTERS) else None
+def how_read_only(who: str | None) -> str:
+    """Return a text about how far a MariaDB server is read-only, from the result of `unbound_accounts`."""
+    if who is None:
+        return "read-only for every account"
+    return f"read-only, but {who}" if who else "read-only"

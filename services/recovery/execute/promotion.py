@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -14,16 +13,12 @@ from services.recovery.core.operations import EnableEvent, Operations, SetReadOn
 from services.recovery.core.positions import channel_from, kept, salvage
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_locks
-from services.recovery.execute.queries import read_semi_sync
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.key import InstanceKey
 
-_EVENTS: Final = (
-    "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer FROM information_schema.EVENTS"
-    " WHERE STATUS <> 'ENABLED'"
-)
 _EVENTS_S: Final = 0.1
 """Time for scheduled events before applications are told of the new primary; an application can have thousands."""
 _LATER_EVENTS_S: Final = 10.0
@@ -40,7 +35,7 @@ def semi_sync(work: AnyWork) -> StepResult:
 
 def disable_wait(work: AnyWork) -> None:
     """Disable the wait for acknowledgements on a replica, which may have started with it as a primary."""
-    if read_semi_sync(work.session, work.instance).semi_sync.source_enabled:
+    if work.session.read_semi_sync(work.instance).semi_sync.source_enabled:
         work.send_all((SetSemiSync(source=False),))
 
 
@@ -67,16 +62,16 @@ def promote(work: AnyWork) -> StepResult:
     work.session.unpromoted = False
     work.send_all(writable, rest)
     admit_writes(work, rest)
-    began = time.monotonic()
+    began = monotonic_s()
     if state.channels and not in_pair:
-        work.credentials.remember(work.session, state.channels[0].name, work.command.recovery.cluster_id)
+        work.remember_account(state.channels[0].name)
     # A stop would wait for an IO thread that is still connecting to a silent host; a later step removes the channel.
     is_stopping = not in_pair and any(channel.io_state is ThreadState.CONNECTING for channel in state.channels)
     problem = "its IO thread has not stopped yet" if is_stopping else _send_without_waiting(work, rest, in_pair=in_pair)
     reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
     outcome = f"writable; but {problem}" if problem else "writable"
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
-    return replace(result, since=timedelta(seconds=time.monotonic() - began))
+    return replace(result, since=timedelta(seconds=monotonic_s() - began))
 
 
 def _with_events(work: AnyWork, result: PromoteResult) -> PromoteResult:
@@ -92,11 +87,10 @@ def _enable_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
     shortly before a promotion, and it would run with the privileges of that administrator.
     """
     events = work.command.step.operations_of(EnableEvent)
-    rows = work.session.query(_EVENTS)[0] if events else ()
-    disabled = {(str(row["db"]), str(row["name"]), str(row["definer"])) for row in rows}
-    began_s = time.monotonic()
+    disabled = work.session.disabled_events() if events else set()
+    began_s = monotonic_s()
     for event in (event for event in events if (event.database, event.name, event.definer) in disabled):
-        if time.monotonic() - began_s > within_s:
+        if monotonic_s() - began_s > within_s:
             return "further scheduled events are enabled after that", True
         if problem := _send_without_waiting(work, (event,)):
             return problem, False

@@ -18,8 +18,8 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import channel_from
 from services.recovery.core.replicate_from import configured_delay
+from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.promotion import disable_wait
-from services.recovery.execute.queries import ReplicationAccount, applier_activity, read_server
 from services.recovery.execute.relay_log import is_damaged
 from services.recovery.execute.replicas import await_connected, set_replica_side
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, thread_errors
@@ -95,10 +95,9 @@ def channel_to_copy(
             channel, account = copied_channel(work, replica.key, source)
             if channel is not None and account is not None:
                 return channel, account
-    credentials, cluster_id = work.credentials, work.command.recovery.cluster_id
     for own in state.channels:
-        credentials.remember(work.session, own.name, cluster_id)
-    account = credentials.find(work.session, "") or credentials.promoted.get(cluster_id)
+        work.remember_account(own.name)
+    account = work.session.replication_account("") or work.credentials.promoted.get(work.command.recovery.cluster_id)
     if account is None:
         problem = "no channel or replication account to copy is known: set mysql.replication_user and its password file"
         raise StepFailed(problem, work.command.step.operations)
@@ -114,7 +113,7 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
     """
     try:
         with work.reader(source) as session:
-            target = read_server(session, Instance(source)).executed_gtid_set
+            target = session.read_server(Instance(source)).executed_gtid_set
     except MysqlError as error:
         return f"{source} could not be read: {describe(error)}"
     state = before
@@ -126,6 +125,10 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
             return f"its replication has stopped: {thread_errors(channel)}"
         if has_executed(state, target):
             return ""
-    if state.executed_gtid_set != before.executed_gtid_set or configured_delay(state) or applier_activity(work.session):
+    if (
+        state.executed_gtid_set != before.executed_gtid_set
+        or configured_delay(state)
+        or work.session.applier_activity()
+    ):
         return ""
     return f"it has applied no transaction of {source} within {_TRIAL.total_seconds():g} s"

@@ -6,7 +6,6 @@ from typing import Final
 
 from services.recovery.core.operations import ChangeSource, ResetRelayLog, StopReplica
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.execute.queries import read_server
 from services.recovery.execute.steps import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ReplicationChannel
@@ -33,7 +32,7 @@ def renew_relay_log(work: AnyWork, channel: ReplicationChannel) -> None:
     source, replica = channel.source, work.read()
     try:
         with work.reader(source) as session:
-            only_copy = why_only_copy(replica, source, [read_server(session, Instance(source))])
+            only_copy = why_only_copy(replica, source, [session.read_server(Instance(source))])
     except MysqlError as error:
         raise StepFailed(
             f"its relay log is damaged, and is kept while {source} cannot be read: {describe(error)}"

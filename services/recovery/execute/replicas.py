@@ -7,7 +7,6 @@ for its end. A replica that already has another source than the failed primary n
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -37,7 +36,6 @@ from services.recovery.execute.applier import (
     may_have_partial_transaction,
     without_partial_transaction,
 )
-from services.recovery.execute.queries import applier_activity, read_semi_sync, read_settings
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -45,7 +43,6 @@ from services.recovery.execute.steps import (
     Work,
     change_to_address,
     end_application_sessions,
-    sessions,
     thread_errors,
     when_applied,
     why_not_applying,
@@ -53,6 +50,7 @@ from services.recovery.execute.steps import (
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.gtid import GtidSet, abbreviated
+from services.shared.runtime.clock import monotonic_s, sleep
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -66,7 +64,7 @@ _NO_KEY: Final = 2061
 def repoint(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
-    state = read_settings(work.session, work.read())
+    state = work.session.read_settings(work.read())
     channel = channel_from(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
@@ -93,13 +91,13 @@ def _end_blockers(work: Work[ApplierCommand]) -> None:
     An applier that waits for a lock cannot be stopped, and a backup may hold that lock for hours.
     """
     successor = work.command.step.source or work.command.successor
-    acknowledges = read_semi_sync(work.session, work.instance).semi_sync.replica_enabled
+    acknowledges = work.session.read_semi_sync(work.instance).semi_sync.replica_enabled
     acknowledges = acknowledges or any(switch.replica for switch in work.command.step.operations_of(SetSemiSync))
-    if not acknowledges or applier_activity(work.session):
+    if not acknowledges or work.session.applier_activity():
         return
     try:
         with work.reader(successor) as session:
-            semi_sync = read_semi_sync(session, Instance(successor)).semi_sync
+            semi_sync = session.read_semi_sync(Instance(successor)).semi_sync
     except MysqlError:
         return
     if semi_sync.lacks_replicas and semi_sync.source_status:
@@ -110,7 +108,7 @@ def set_replica_side(work: AnyWork) -> None:
     """Send the semi-synchronous settings of a step. A server that lacks a plugin replicates without it."""
     step = work.command.step
     for switch in step.operations_of(SetSemiSync):
-        state = read_semi_sync(work.session, work.instance).semi_sync
+        state = work.session.read_semi_sync(work.instance).semi_sync
         replica = None if state.replica_enabled is None else switch.replica
         rest = step.operations[step.operations.index(switch) + 1 :]
         work.send_all((SetSemiSync(switch.source if state.source_enabled else None, replica),), rest)
@@ -196,12 +194,12 @@ def await_replicating(
     work: AnyWork, source: InstanceKey, timeout: timedelta, start: Starter = Work.send_all
 ) -> ReplicationChannel | None:
     """Return the channel from a source with its settings once both threads run, or as it is when the wait ends."""
-    channel, may_request_key = None, work.session.channels_may_request_keys
+    channel, may_request_key = None, work.settings.connection.channels_may_request_keys
     for _ in polls(timeout):
         state = work.read()
         channel = channel_from(state, source)
         if channel is not None and channel.replicating:
-            return channel_from(read_settings(work.session, state), source)
+            return channel_from(work.session.read_settings(state), source)
         if channel is None or why_not_applying(state, source):
             break
         if work.command.step.undo:  # A cancellation rolls such a step back; any other one is completed.
@@ -262,7 +260,7 @@ def _stopped(work: Work[FreezeCommand]) -> Instance:
             ended = work.send_or_leave(stop)
         state = _at_rest(work, source)
         # A statement without an answer may never have reached the server.
-        if not _receives(state, source) or (not ended and any(row["id"] == sender for row in sessions(work))):
+        if not _receives(state, source) or (not ended and any(client.id == sender for client in work.clients())):
             return state
     raise StepFailed(f"it completed {work.sql(stop)[0]}, and reports that it still receives", (stop,))
 
@@ -270,9 +268,9 @@ def _stopped(work: Work[FreezeCommand]) -> Instance:
 def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
     """Return a stopping replica once its received position no longer changes."""
     state = work.read()
-    deadline = time.monotonic() + work.limits.freeze.total_seconds()
-    while _receives(state, source) and time.monotonic() < deadline:
-        time.sleep(_QUIET_S)
+    deadline = monotonic_s() + work.limits.freeze.total_seconds()
+    while _receives(state, source) and monotonic_s() < deadline:
+        sleep(_QUIET_S)
         before, state = state, work.read()
         if _place(before, source) == _place(state, source):
             break

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
@@ -15,12 +14,12 @@ from services.recovery.core.operations import Operation, StartReplica, StartResc
 from services.recovery.core.positions import executed, missing, union, without
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import release_read_lock
-from services.recovery.execute.queries import applier_activity
 from services.recovery.execute.replicas import BACKED_UP
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, end_application_sessions, thread_errors
 from services.recovery.execute.waiting import ProgressDeadline
 from services.shared.mysql.gtid import GtidSet, abbreviated
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.value import altered
 
@@ -36,10 +35,10 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
     assert retry is not None
     assert offer is not None
     assert before is not None
-    began_s, target = time.monotonic(), union(before, type(before).parse(offer.gtid_set))
+    began_s, target = monotonic_s(), union(before, type(before).parse(offer.gtid_set))
     *preparations, start = command.step.operations
     assert isinstance(start, StartRescue)
-    channel = work.rescue_channel()  # It runs if this step is repeated after its start.
+    channel = work.session.rescue_channel()  # It runs if this step is repeated after its start.
     if channel is None or channel.io_state is channel.sql_state is ThreadState.OFF:
         if not work.session.dialect.mariadb:
             end_waiting_appliers(work)  # One that waits for the rest of a transaction owns its GTID.
@@ -49,23 +48,22 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
         if executed(state) != before:  # MariaDB would apply a transaction a second time.
             return work.failed("it has applied further transactions meanwhile", reading=state)
         work.send_all((altered(start, port=offer.port),), password=offer.password)
-    progress = ProgressDeadline(math.inf, time.monotonic(), lasting=True)
+    progress = ProgressDeadline(math.inf, monotonic_s(), lasting=True)
     while True:
         work.guard.wait_on()
-        wait = work.session.dialect.wait_for_gtids(str(target), _WAIT_SLICE)
-        work.session.query(wait.sql(), within=timedelta(seconds=3))
-        channel, state = work.rescue_channel(), work.read()
+        work.session.wait_for_gtids(str(target), _WAIT_SLICE)
+        channel, state = work.session.rescue_channel(), work.read()
         left = without(target, executed(state))
         if not left:
-            count, elapsed_s = missing(target, before).count(), time.monotonic() - began_s
+            count, elapsed_s = missing(target, before).count(), monotonic_s() - began_s
             return work.done(f"applied {count} transactions in {elapsed_s:.3f} s: {abbreviated(offer.gtid_set)}", state)
         work.session.progress = f"still to apply: {abbreviated(str(left))}"
-        progress.note(state.executed_gtid_set, time.monotonic(), busy=bool(applier_activity(work.session)))
-        if progress.stalls(time.monotonic()):  # As in a drain: a report may hold a lock that the applier needs.
+        progress.note(state.executed_gtid_set, monotonic_s(), busy=bool(work.session.applier_activity()))
+        if progress.stalls(monotonic_s()):  # As in a drain: a report may hold a lock that the applier needs.
             with suppress(HoldOver):
                 end_application_sessions(work)
         problem = _why_stuck(channel, left)
-        is_over = time.monotonic() >= retry.end_s
+        is_over = monotonic_s() >= retry.end_s
         if problem and not is_over and _has_lost_agent(channel, start):
             with suppress(HoldOver):  # Safe on MariaDB too: the agent sends its transactions only once.
                 work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL), StartReplica(Threads.IO, RESCUE_CHANNEL)))
@@ -93,12 +91,12 @@ def _why_stuck(channel: ReplicationChannel | None, left: GtidSet) -> str:
 def end_rescue(work: AnyWork) -> StepResult:
     """Remove the temporary channel, and read the replica: it keeps the transactions that it has applied."""
     try:
-        if work.rescue_channel() is not None and not work.session.dialect.mariadb:
+        if work.session.rescue_channel() is not None and not work.session.dialect.mariadb:
             work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL),))
             end_waiting_appliers(work, RESCUE_CHANNEL)
         _despite_backups(work, work.command.step.operations)
     except StepFailed as failed:
-        if not applier_activity(work.session):
+        if not work.session.applier_activity():
             end_application_sessions(work)
         return work.later(failed)
     return work.done("its temporary channel was removed", work.read())

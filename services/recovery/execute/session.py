@@ -1,37 +1,38 @@
-"""One session per instance, which all changes use, to fence older executors on the server itself.
+"""The port through which steps read and change a server: typed readings, and operations under the lease.
 
-The session has its fencing token in its program name (`primacy:<token>`) and holds the named lock `primacy`. Before its
-first change it kills the sessions of older executors. So an executor that was paused finds its connection closed,
-reconnects, and detects that its lease is lost. Only sessions of the same account count: any client may set such a
-program name or take the lock. A hostile server can still show a newer token, so a lease that is extended after that
-remains valid. All of this runs in a thread; nothing blocks between the check of the lease and the
-statement.
+All changes of a server use one session, which fences older executors on the server itself. It shows its fencing token
+and holds the named lock `primacy`. Before its first change it kills the sessions of older executors. So an executor
+that was paused finds its connection closed, reconnects, and detects that its lease is lost. Only sessions of the same
+account count: any client may show a token or take the lock. A hostile server can still show a newer token, so a lease
+that is extended after that remains valid. All of this runs in a thread; nothing blocks between the check of the lease
+and the statement.
 
-Idle sessions stay open at primaries, for the moment when a hung one continues. Such a server accepts new connections in
-their order of arrival, after all waiting clients. On a busy server this takes a tenth of a second, in which connected
-applications can write. An existing session is answered at once.
+`mysql/` implements the abstract methods with SQL, and the simulator on its model of a server. Each raises `MysqlError`
+if the server refuses, or does not respond in time.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence, Set
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import Final, Self, TypeVar
+from typing import Final, NamedTuple, Self, TypeVar
 
+from services.recovery.core.change.change_context import ServerDetails
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
+from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
+from services.recovery.core.operations import Kill, Operation
+from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transient
-from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
-from services.shared.mysql.dialect import Dialect, Statement
-from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlError, ServerTimeout, StatementFailed
-from services.shared.mysql.read_only import read_only_of
-from services.shared.mysql.results import Row
-from services.shared.runtime.exclusive_resource import ExclusiveResource
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.errors import MysqlError, ServerTimeout, StatementFailed
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import WaitCause
 from services.shared.topology.snapshot import TopologySnapshot
 
 log = logging.getLogger(__name__)
@@ -41,52 +42,81 @@ T = TypeVar("T")
 LOCK: Final = "primacy"
 """Name of the lock that every executor holds on a server while it changes it."""
 
-_PREFIX: Final = "primacy:"
-_TAKE: Final = "SELECT GET_LOCK('primacy', 0) AS got, IS_USED_LOCK('primacy') AS holder, CONNECTION_ID() AS mine"
-_GIVE_BACK: Final = "DO RELEASE_LOCK('primacy')"
-_LOCK_AND_READ_ONLY: Final = f"{_TAKE}, @@GLOBAL.read_only AS read_only"
-_HOLDER: Final = "SELECT IS_USED_LOCK('primacy') AS holder"
-_TAKE_WAITING: Final = "SELECT GET_LOCK('primacy', 1) AS got"
-_OTHERS: Final = (
-    "SELECT PROCESSLIST_ID AS id, ATTR_VALUE AS program FROM performance_schema.session_connect_attrs"
-    " WHERE ATTR_NAME = 'program_name' AND ATTR_VALUE LIKE 'primacy:%' AND PROCESSLIST_ID <> CONNECTION_ID()"
-)
-_ME: Final = "SELECT SUBSTRING_INDEX(USER(), '@', 1) AS me"
+LOCK_WAIT_TIMEOUT: Final = 1205
+CLONE_PLUGIN: Final = frozenset({"clone"})
+READ_TIMEOUT: Final = timedelta(seconds=1)
 _KILL_BOUND: Final = timedelta(seconds=1)
 _KILL_EFFECT: Final = timedelta(milliseconds=100)
 """A kill waits for no lock, so the lease alone covers it: a long wait for an applier outlasts the hold of its step."""
 _LOCK_TIMEOUT: Final = timedelta(seconds=6)
-_NO_SUCH_SESSION: Final = 1094
+NO_SUCH_SESSION: Final = 1094
 _MAY_NOT_KILL: Final = 1095
 """MySQL: only an account with `SYSTEM_USER` can kill the sessions of one that has it, such as root."""
 
 
-def program_name(token: int) -> str:
-    """Return the program name of a session; one without a token (0) only reads, and is not killed."""
-    return f"{_PREFIX}{token}" if token else "primacy-recovery"
+@dataclass(frozen=True, slots=True)
+class Client:
+    """Another session of a server.
+
+    Attributes:
+        is_application: It belongs neither to primacy, nor to replication, nor to the server itself.
+        is_own: It uses the same account as the session that reads it.
+        is_queued: It waits for the global read lock, before it has begun to write.
+        awaits_lock: It waits to get the global read lock, or because another session has it.
+    """
+
+    id: int
+    user: str
+    is_application: bool
+    is_own: bool
+    is_idle: bool
+    is_queued: bool
+    awaits_lock: bool
 
 
-def token_of(program: str) -> int | None:
-    """Return the token in a program name, or None if it is not that of an executor."""
-    digits = program.removeprefix(_PREFIX)
-    return int(digits) if program.startswith(_PREFIX) and digits.isdigit() else None
+class Applier(NamedTuple):
+    """MySQL: the coordinator of a parallel applier that waits for the rest of a transaction.
+
+    Attributes:
+        is_alone: It has found nothing else since its start.
+        is_busy: A worker still applies an earlier transaction.
+    """
+
+    id: int
+    channel: str
+    is_alone: bool = False
+    is_busy: bool = False
 
 
-def _hidden(statement: str | Statement, problem: str) -> str:
-    """Return a server's error text without the statement's secret: syntax errors quote the statement."""
-    return statement.hidden(problem) if isinstance(statement, Statement) else problem
+class LockAttempt(NamedTuple):
+    """The result of an attempt to take the lock of executors.
+
+    Attributes:
+        holder: The connection ID of the session that has it; None: there is none.
+        executors: The connection IDs of other sessions that show a fencing token, with that token.
+    """
+
+    is_taken: bool
+    holder: int | None
+    executors: Sequence[tuple[int, int | None]] = ()
 
 
-class FencedSession:
+class CloneHistory(NamedTuple):
+    """When the clones that a MySQL server remembers began.
+
+    Attributes:
+        dropped: Those that have begun to delete its data; None: it does not record this.
+    """
+
+    completed: Set[object]
+    dropped: Set[object] | None
+
+
+class Session(ABC):
     """A session under one fencing token. It is used by one thread at a time; `abort` is thread-safe."""
 
     def __init__(
-        self,
-        key: InstanceKey,
-        settings: ConnectionSettings,
-        token: int,
-        servers: Callable[[], TopologySnapshot] = TopologySnapshot,
-        retry: RetryPolicy | None = None,
+        self, key: InstanceKey, token: int, servers: Callable[[], TopologySnapshot], retry: RetryPolicy | None
     ) -> None:
         self.key = key
         self.token = token
@@ -96,8 +126,6 @@ class FencedSession:
         """Applies to connections and readings, never to a change; None: each gets one attempt."""
         self.has_state = False
         """The work relies on a lock or a variable of this connection, so a reading must not replace it unnoticed."""
-        self._settings = replace(settings, program_name=program_name(token))
-        self._connection = MysqlConnection(key, self._settings)
         self._aborted = False
         self._taken = False
         self.holds_lock = False
@@ -106,7 +134,7 @@ class FencedSession:
         """A statement that changes the server was sent."""
         self.unpromoted = False
         """A promotion has read the server as read-only, and has not sent the operation that enables writes."""
-        self.privileged_clients: set[str] = set()
+        self.earlier_clients: set[str] = set()
         """MariaDB: those that were connected before this session locked them out."""
         self.progress = ""
         """What a long wait has observed last, in one sentence."""
@@ -128,20 +156,12 @@ class FencedSession:
         return attempt(timedelta()) if self.retry is None else self.retry.run(attempt, may_repeat)
 
     def _connect(self, within: timedelta) -> None:
-        own = self._settings
-        connect, read = max(own.connect_timeout, within), max(own.read_timeout, within)
-        self._connection = MysqlConnection(self.key, replace(own, connect_timeout=connect, read_timeout=read))
         self._taken = self._taken and not self.connection_id  # The lock ends with its connection.
-        if self._aborted:  # Aborted before this connection existed.
+        self.connection_id, self._dialect = self._open(within)
+
+    def _require_not_aborted(self) -> None:
+        if self._aborted:
             raise ServerTimeout(str(self.key), 0, "no answer in time")
-        self._connection.open()
-        self.connection_id = self._connection.connection_id
-        version = self._connection.server_version
-        try:
-            self._dialect = Dialect.of_session(version)
-        except ValueError:
-            self._connection.close()
-            raise InvalidResponse(str(self.key), 0, f"unexpected server version {version!r}") from None
 
     def __enter__(self) -> Self:
         """Connect for the length of a block; see `open`."""
@@ -156,43 +176,26 @@ class FencedSession:
         self.close()
 
     @property
-    def is_open(self) -> bool:
-        return self._connection.is_open
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the server has closed the session while it was idle."""
-        return self._connection.has_ended()
-
-    @property
-    def channels_may_request_keys(self) -> bool:
-        """Whether a replica may request the public key of a new source, to encrypt its password."""
-        return self._settings.channels_may_request_keys
-
-    @property
     def dialect(self) -> Dialect:
         """The server's SQL dialect, by the version in its handshake; known only after the session was opened."""
         assert self._dialect is not None
         return self._dialect
 
-    def query(self, *statements: str, within: timedelta = timedelta(seconds=1)) -> list[Sequence[Row]]:
-        """Run reading statements in one round trip; return the rows of each. Needs no lease.
+    def _reading(self, read: Callable[[timedelta], T], within: timedelta = READ_TIMEOUT) -> T:
+        """Return the result of a round trip that changes nothing, and needs no lease.
 
         Args:
-            within: Time for the answer; `retry` may allow more, and further attempts on a new connection.
-
-        Raises:
-            MysqlError: The server refused, or did not respond in time.
+            read: Gets the time for the answer.
+            within: That time; `retry` may allow more, and further attempts on a new connection.
         """
         is_repeated = False
 
-        def attempt(allowed: timedelta) -> list[Sequence[Row]]:
+        def attempt(allowed: timedelta) -> T:
             nonlocal is_repeated
             if is_repeated:
                 self._reconnect(allowed)
             is_repeated = True
-            self._connection.set_read_timeout(max(within, allowed))
-            return self._connection.query_each(*statements)
+            return read(max(within, allowed))
 
         return self._with_retry(attempt, lambda: not self._aborted and not self.has_state)
 
@@ -204,72 +207,83 @@ class FencedSession:
                 raise
             raise NoAnswer.after(error) from None  # A refused login must not look like a refused statement.
 
-    def change(
+    # Changes.
+
+    def send(
         self,
-        statement: str | Statement,
+        operation: Operation,
         guard: LeaseGuard,
         bound: timedelta,
-        progress_deadline: timedelta | None = None,
+        within: timedelta | None = None,
+        password: str | None = None,
     ) -> None:
-        """Send a statement that changes the server, if the lease allows it.
+        """Send an operation, if the lease allows it.
 
         Args:
-            statement: The exact statement; a secret in it is never logged or reported.
-            progress_deadline: Longest wait for the answer, if it may take longer than the bound.
+            bound: Longest time for each of its statements.
+            within: Longest wait for the answer, if it may take longer than the bound.
+            password: Replaces the mask in its statements; it is never logged or reported.
 
         Raises:
             LeaseLost: Not allowed; nothing was sent.
-            MysqlError: Refused, or no answer within the bound or `progress_deadline`.
+            MysqlError: Refused, or no answer in time.
         """
         self.take(guard)
-        self._send(statement, guard, bound, progress_deadline)
+        self._send(operation, guard, bound, within or bound, password)
 
-    def change_or_leave(
-        self, statement: str | Statement, guard: LeaseGuard, bound: timedelta, within: timedelta
-    ) -> bool:
-        """Send a statement that the server completes even if the caller stops waiting.
+    def send_or_leave(self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+        """Send an operation that the server completes even if the caller stops waiting; return whether it has ended.
 
-        After that the session uses a new connection, which takes the lock, so the lock is released before the
-        statement.
-
-        Args:
-            statement: The exact statement; a secret in it is never logged or reported.
-            within: Longest wait for its end.
-
-        Returns:
-            Whether it has ended.
+        If it has not, the session uses a new connection, which takes the lock. So the lock is released meanwhile.
 
         Raises:
-            LeaseLost, MysqlError: As `change`, or the server does not respond on a new connection.
+            LeaseLost, MysqlError: As `send`, or the server does not respond on a new connection.
         """
         self.take(guard)
-        sql = statement if isinstance(statement, str) else statement.sql()
-        self._connection.set_read_timeout(within)
+        if self._send_unlocked(operation, guard, bound, within):
+            return True
+        self.running = ""
+        self.open()
+        return False
+
+    def leave(self, operation: Operation, guard: LeaseGuard, bound: timedelta) -> None:
+        """Send an operation that does not end, without waiting; the session can only be closed afterwards."""
+        self.take(guard)
         guard.check(nanoseconds(bound))
-        self.changed, self._taken = True, False
-        self.running = str(statement)
+        self._leave(operation)
+
+    def await_answer(self, within: timedelta) -> bool:
+        """Wait until a hung server responds; return whether it is writable.
+
+        The same query takes the lock, so that `send_at_once` needs no other query before.
+        """
+        self.holds_lock, is_writable = self._try_lock_and_read(within)
+        return is_writable
+
+    def send_at_once(self, operation: Operation, guard: LeaseGuard, bound: timedelta) -> None:
+        """Send an operation after `await_answer`, without the slow search for sessions of older executors.
+
+        None of them holds the lock; a newer executor would have killed this session, by its token.
+        """
+        assert self.holds_lock, "`await_answer` has not taken the lock"
+        self._send(operation, guard, bound, bound)
+
+    def kill(self, connection_id: int, guard: LeaseGuard) -> bool:
+        """Kill a session; return False if it had ended, or if this account may not kill it."""
         try:
-            answers = self._connection.query_each(_GIVE_BACK, sql, _TAKE)
-        except ServerTimeout:
-            self.running = ""
-            self.open()
+            self.send(Kill(connection_id), guard, _KILL_EFFECT, _KILL_BOUND)
+        except StatementFailed as error:
+            if error.number not in (NO_SUCH_SESSION, _MAY_NOT_KILL):
+                raise
             return False
-        except MysqlError as error:
-            error.problem = _hidden(statement, error.problem)
-            raise
-        self.running, self._taken = "", answers[-1][0]["got"] == 1
         return True
 
-    def leave(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
-        """Send a statement that does not end, without waiting; the session can only be closed afterwards.
-
-        Raises:
-            LeaseLost, MysqlError: As `change`.
-        """
-        self.take(guard)
+    def _begin(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
+        """Check the lease for a statement that changes the server; it must be sent right afterwards."""
         guard.check(nanoseconds(bound))
-        if not self._connection.ask(statement):
-            raise ConnectionLost(str(self.key), 0, "the statement could not be sent")
+        self.changed, self.running = True, statement
+
+    # The lock of executors.
 
     def take(self, guard: LeaseGuard) -> None:
         """Become the only executor on this server: kill the sessions of older ones and take the lock, once.
@@ -286,86 +300,39 @@ class FencedSession:
         finally:
             self.has_state = had_state
 
-    def companion(self, settings: ConnectionSettings) -> FencedSession:
-        """Return a second session, not open, that acts under the lock of this one while this one waits."""
-        companion = FencedSession(self.key, settings, self.token, self.servers)
-        companion._taken = True
-        return companion
+    def act_for(self, holder: Session) -> Self:
+        """Return this session, not open, as one that acts under the lock of another one while that one waits."""
+        assert holder.token == self.token
+        self._taken = True
+        return self
 
     def take_if_free(self) -> None:
-        """Take the lock in advance, unless another executor has a session here: then `take` does it under the lease.
-
-        Raises:
-            MysqlError: Refused, or no answer in time.
-        """
-        state, others = self._try_lock()
-        self._taken = state["got"] == 1 and not others
-        if state["got"] == 1 and others:
-            self.query(_GIVE_BACK)
-
-    def await_answer(self, within: timedelta) -> bool:
-        """Wait until a hung server responds; return whether it is writable.
-
-        The same query takes the lock, so that `change_at_once` needs no other query before.
-        """
-        state = self.query(_LOCK_AND_READ_ONLY, within=within)[0][0]
-        self.holds_lock = state["got"] == 1
-        return read_only_of(state)[0] is False
-
-    def change_at_once(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
-        """Send a statement after `await_answer`, without the slow search for sessions of older executors.
-
-        None of them holds the lock; a newer executor would have killed this session, by its token.
-        """
-        assert self.holds_lock, "`await_answer` has not taken the lock"
-        self._send(statement, guard, bound)
-
-    def _send(
-        self,
-        statement: str | Statement,
-        guard: LeaseGuard,
-        bound: timedelta,
-        progress_deadline: timedelta | None = None,
-    ) -> None:
-        sql = statement if isinstance(statement, str) else statement.sql()
-        self._connection.set_read_timeout(progress_deadline or bound)
-        guard.check(nanoseconds(bound))
-        self.changed = True
-        self.running = str(statement)
-        try:
-            self._connection.query(sql)
-        except MysqlError as error:
-            error.problem = _hidden(statement, error.problem)
-            raise
-        self.running = ""
+        """Take the lock in advance, unless another executor has a session here: then `take` does it under the lease."""
+        attempt = self._try_lock(with_executors=True)
+        self._taken = attempt.is_taken and not attempt.executors
+        if attempt.is_taken and attempt.executors:
+            self._release_lock()
 
     def _take(self, guard: LeaseGuard) -> None:
-        """Take the lock; first kill the sessions of older executors, if there are any."""
-        state, named = self._try_lock()
-        holder = None if state["got"] == 1 else state["holder"]
-        own = self._own_sessions() if named or holder is not None else frozenset()
-        others = [(connection_id, token) for connection_id, token in named if connection_id in own]
-        for connection_id, token in others:
+        is_taken, holder, executors = self._try_lock(with_executors=True)
+        holder = None if is_taken else holder
+        own = self._own_sessions() if executors or holder is not None else frozenset()
+        others = {connection_id: token for connection_id, token in executors if connection_id in own}
+        for connection_id, token in others.items():
             if token is not None and token > self.token and not guard.is_confirmed():
                 raise LeaseLost(f"a recovery with the newer fencing token {token} is running on {self.key}")
             self._kill(connection_id, guard)
-        if holder is not None and int(holder) not in {connection_id for connection_id, _ in others}:
+        if holder is not None and holder not in others:
             # An executor without a visible token (MariaDB), or an application. The next check fails if it is newer.
-            self._kill(int(holder), guard)
-        if state["got"] != 1 and (holder is None or int(holder) in own or not self._foreign_holder()):
+            self._kill(holder, guard)
+        if not is_taken and (holder is None or holder in own or not self._foreign_holder()):
             self._await_lock(guard)
         self._taken = True
 
-    def _own_sessions(self) -> frozenset[int]:
-        """Return the connection IDs of this account's sessions. Any client may show a token and take the lock."""
-        account, sessions = self.query(_ME, "SHOW PROCESSLIST")  # Its table would hang on a frozen disk.
-        names = {row["me"] for row in account}
-        return frozenset(int(row["Id"]) for row in sessions if row["User"] in names)
-
     def _foreign_holder(self) -> bool:
         """Try the lock again; return whether an application took it again: then it does not block executors."""
-        state = self.query(_TAKE)[0][0]
-        foreign = state["got"] != 1 and state["holder"] is not None and int(state["holder"]) not in self._own_sessions()
+        is_taken, holder, _ = self._try_lock()
+        foreign = not is_taken and holder is not None and holder not in self._own_sessions()
         if foreign:
             log.warning("recovery.lock_held_by_application", extra={"instance": str(self.key), "lock": LOCK})
         return foreign
@@ -380,158 +347,255 @@ class FencedSession:
         # This much of the hold is left for the statement that needs the lock.
         latest_ns = min(guard.now_ns(), (guard.hold_until_ns or 0) - 2 * patience_ns) + patience_ns
         until_ns = max(guard.older_until_ns or 0, latest_ns)
-        while self.query(_TAKE_WAITING, within=timedelta(seconds=2))[0][0]["got"] != 1:
+        while not self._wait_for_lock():
             guard.check(0)
             if guard.now_ns() >= until_ns:
                 raise StatementFailed(str(self.key), 0, f"the lock {LOCK!r} is held by another session")
 
-    def _try_lock(self) -> tuple[Row, list[tuple[int, int | None]]]:
-        """Try the lock; return the result, and the sessions of other executors with their tokens."""
-        if self.dialect.mariadb:
-            return self.query(_TAKE)[0][0], []
-        try:
-            taken, others = self.query(_TAKE, _OTHERS)
-        except StatementFailed as error:  # Without performance_schema, only the holder of the lock is visible.
-            if not error.completed:
-                raise
-            return error.completed[0][0], []
-        return taken[0], [(int(row["id"]), token_of(str(row["program"]))) for row in others]
-
     def _kill(self, connection_id: int, guard: LeaseGuard) -> None:
         try:
-            self._send(f"KILL {connection_id:d}", guard, _KILL_BOUND)
+            self._send(Kill(connection_id), guard, _KILL_BOUND, _KILL_BOUND)
         except StatementFailed as error:
-            if error.number != _NO_SUCH_SESSION:
+            if error.number != NO_SUCH_SESSION:
                 raise
-
-    def kill(self, connection_id: int, guard: LeaseGuard) -> bool:
-        """Kill a session; return False if it had ended, or if this account may not kill it."""
-        try:
-            self.change(f"KILL {connection_id:d}", guard, _KILL_EFFECT, _KILL_BOUND)
-        except StatementFailed as error:
-            if error.number not in (_NO_SUCH_SESSION, _MAY_NOT_KILL):
-                raise
-            return False
-        return True
 
     def abort(self) -> None:
         """Abort the running statement; thread-safe."""
         self._aborted = True
-        self._connection.abort()
+        self._abort()
 
+    # The connection.
+
+    @abstractmethod
+    def _open(self, within: timedelta) -> tuple[int, Dialect]:
+        """Connect anew, allowing at least this time; return the connection ID and the dialect."""
+
+    @property
+    @abstractmethod
+    def is_open(self) -> bool:
+        """Whether it is connected, as far as the client knows."""
+
+    @property
+    @abstractmethod
+    def has_ended(self) -> bool:
+        """Whether the server has closed the session while it was idle."""
+
+    @abstractmethod
+    def _abort(self) -> None:
+        """End the wait of another thread for the server."""
+
+    @abstractmethod
     def close(self) -> None:
-        self._connection.close()
+        """Disconnect, which releases all locks."""
 
+    @abstractmethod
+    def _send(
+        self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta, password: str | None = None
+    ) -> None:
+        """Send the statements of an operation, each right after `_begin`."""
 
-def end_statement(key: InstanceKey, settings: ConnectionSettings, connection_id: int) -> None:
-    """Kill a statement of this executor that a server may still execute although the connection is closed.
+    @abstractmethod
+    def _send_unlocked(self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+        """Release the lock, send an operation, and try the lock again; return False if it has not ended in time."""
 
-    Only a session that holds the lock is killed: after a restart of the server, or after another executor became
-    active, the connection ID may belong to another client.
-    """
-    side = MysqlConnection(key, settings)
-    try:
-        side.open()
-        holder = side.query(_HOLDER)[0]["holder"]
-        if holder is not None and int(holder) == connection_id:
-            side.query(f"KILL QUERY {connection_id:d}")
-    finally:
-        side.close()
+    @abstractmethod
+    def _leave(self, operation: Operation) -> None:
+        """Send an operation without reading the answer."""
 
+    @abstractmethod
+    def _try_lock(self, *, with_executors: bool = False) -> LockAttempt:
+        """Try the lock without waiting. MariaDB does not show the tokens of other executors."""
 
-_OPENING_THREADS: Final = 2
-"""Number of threads that open them; no step waits for them."""
+    @abstractmethod
+    def _try_lock_and_read(self, within: timedelta) -> tuple[bool, bool]:
+        """Return whether the lock was taken, and whether the server is writable."""
 
+    @abstractmethod
+    def _wait_for_lock(self) -> bool:
+        """Wait up to a second for the lock; return whether it was taken."""
 
-class SessionSlot(ExclusiveResource):
-    """The session of one instance; released when its recovery is over."""
+    @abstractmethod
+    def _release_lock(self) -> None:
+        """Release the lock."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.session: FencedSession | None = None
-        self.in_overflow = False
-        """Whether its primary has so many replicas that they have their own threads."""
-        self.silence: ServerTimeout | None = None
-        """Result of the attempt to open it in advance if the server hangs: the fence need not wait for that again."""
+    @abstractmethod
+    def _own_sessions(self) -> frozenset[int]:
+        """Return the connection IDs of this account's sessions."""
 
-    def get(self, token: int, make: Callable[[], FencedSession]) -> FencedSession:
-        """Return an open session under a token, if necessary a new one; the caller must hold the lock."""
-        if self.released:
-            raise LeaseLost("the recovery was stopped")
-        session = self.session
-        if session is None or session.token != token or not session.is_open:
-            self.drop()
-            session = make()
-            self.session = session  # Set before it is open, so that a hanging connection attempt can be aborted.
-            session.open()
-        return session
+    @abstractmethod
+    def limit_lock_waits(self, timeout: timedelta) -> None:
+        """Set how long the statements of this session wait for a lock, in whole seconds."""
 
-    def abort(self, *, unless_changed: bool) -> None:
-        """End the wait for the server, if there is one; thread-safe.
+    # The state of the server.
 
-        Args:
-            unless_changed: Do nothing if a changing statement was sent: the step must find out whether that took
-                effect.
-        """
-        session = self.session
-        if session is not None and not (unless_changed and session.changed):
-            session.abort()
+    @abstractmethod
+    def read_server(self, known: Instance) -> Instance:
+        """Read variables, position and channels; other values stay as known."""
 
-    def drop(self) -> None:
-        """Close the session, if there is one; the caller must hold the lock."""
-        if self.session is not None:
-            self.session.close()
-            self.session = None
+    @abstractmethod
+    def read_settings(self, instance: Instance) -> Instance:
+        """Read the channel settings of an instance that was just read."""
 
+    @abstractmethod
+    def read_semi_sync(self, instance: Instance) -> Instance:
+        """Read the semi-synchronous settings and status."""
 
-class IdleSessions:
-    """Idle sessions by server. `keep` and `take` must be called in the event loop's thread."""
+    @abstractmethod
+    def read_configuration(self, instance: Instance) -> Instance:
+        """Read both of these, and the startup options."""
 
-    def __init__(self, make: Callable[[InstanceKey, int], FencedSession]) -> None:
-        self._make = make
-        self._pool = ThreadPoolExecutor(_OPENING_THREADS, thread_name_prefix="idle")
-        self._sessions: dict[InstanceKey, FencedSession] = {}
-        self._opening: set[InstanceKey] = set()
-        self._stopped = False
+    @abstractmethod
+    def read_details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
+        """Read what only the planner of this kind of change needs."""
 
-    def keep(self, instances: Sequence[Instance], token: int) -> None:
-        """Keep a session at each of these servers, if they respond, and close all others."""
-        wanted = {server.key for server in instances}
-        for key, session in list(self._sessions.items()):  # The threads add others at the same time.
-            if key not in wanted or not _is_good(session, token):
-                self._sessions.pop(key).close()
-        for server in instances:
-            if server.reading.last_check_valid and server.key not in self._sessions and server.key not in self._opening:
-                self._opening.add(server.key)
-                self._pool.submit(self._open, server.key, token)
+    @abstractmethod
+    def refusing_variables(self) -> list[str]:
+        """Return the variables that are on and refuse the writes of applications."""
 
-    def take(self, key: InstanceKey, token: int) -> FencedSession | None:
-        """Return the session on a server, which then belongs to the caller; None = there is none."""
-        session = self._sessions.pop(key, None)
-        if session is None or _is_good(session, token):
-            return session
-        session.close()
-        return None
+    @abstractmethod
+    def wrote_since_start(self) -> bool | None:
+        """Return whether this process has logged transactions of its own; None = not reported."""
 
-    def stop(self) -> None:
-        """Close all sessions; one that is being opened is closed as soon as it is open."""
-        self._stopped = True
-        self._pool.shutdown(wait=False, cancel_futures=True)
-        self.keep((), 0)
+    @abstractmethod
+    def end_of_log(self) -> BinlogPosition | None:
+        """Return the end of its binary log; None: it has none."""
 
-    def _open(self, key: InstanceKey, token: int) -> None:
-        session = self._make(key, token)
-        try:
-            session.open()
-        except MysqlError:
-            pass  # It is retried; discovery reports the error.
-        else:
-            self._sessions[key] = session
-            if self._stopped and self._sessions.pop(key, None) is not None:
-                session.close()
-        finally:
-            self._opening.discard(key)
+    @abstractmethod
+    def changes_data(self, since: BinlogPosition, until: BinlogPosition) -> bool:
+        """Return whether it may have changed data between two positions of its binary log."""
 
+    @abstractmethod
+    def next_gtid(self) -> str | None:
+        """MySQL: return the GTID that it would assign next; None: it assigns none."""
 
-def _is_good(session: FencedSession, token: int) -> bool:
-    return session.token == token and not session.has_ended
+    @abstractmethod
+    def disabled_events(self) -> set[tuple[str, str, str]]:
+        """Return database, name and definer of each scheduled event that is not enabled."""
+
+    # Replication.
+
+    @abstractmethod
+    def rescue_channel(self) -> ReplicationChannel | None:
+        """Return the temporary channel of a rescue."""
+
+    @abstractmethod
+    def wait_for_gtids(self, gtid_set: str, within: timedelta) -> bool:
+        """Return whether it has applied a set in time. MariaDB counts only replicated transactions."""
+
+    @abstractmethod
+    def applier_activity(self) -> str:
+        """Return the state of an applier thread that executes, such as `altering table`; empty if none is known to."""
+
+    @abstractmethod
+    def rows_written(self) -> tuple[str, ...]:
+        """Return counters that change with each written row."""
+
+    @abstractmethod
+    def is_applier_idle(self, channel: str) -> bool:
+        """MySQL: return whether a parallel applier runs and has no transaction."""
+
+    @abstractmethod
+    def waiting_appliers(self) -> list[Applier]:
+        """MySQL: return the appliers that wait for the rest of a transaction; on 5.7, all that could."""
+
+    @abstractmethod
+    def has_threads(self, connection_ids: Collection[int]) -> bool:
+        """MySQL: return whether any of these threads still exists."""
+
+    @abstractmethod
+    def has_half_transaction(self) -> bool:
+        """MySQL: return whether a relay log ends within a transaction."""
+
+    @abstractmethod
+    def has_read_all(self, channel: str) -> bool:
+        """MariaDB: return whether a serial applier has applied all complete transactions of its relay log."""
+
+    # Clients and their locks.
+
+    @abstractmethod
+    def clients(self, *, stalled: bool = False) -> list[Client]:
+        """Return all other sessions; `stalled`: without using the disk."""
+
+    @abstractmethod
+    def wait_cause(self) -> WaitCause | None:
+        """Return what its writes have been waiting for; None: they do not."""
+
+    @abstractmethod
+    def uncommitted(self) -> set[int]:
+        """Return the sessions that have changed rows and not committed."""
+
+    @abstractmethod
+    def oldest_write(self) -> tuple[int, timedelta] | None:
+        """Return the session with the oldest such transaction, and its age."""
+
+    @abstractmethod
+    def row_lockers(self) -> set[int]:
+        """Return the sessions that have locked rows."""
+
+    @abstractmethod
+    def lock_holders(self, *, tables: bool = False) -> list[int]:
+        """MySQL: return the sessions that hold or await the global read lock, or also hold locks on tables."""
+
+    @abstractmethod
+    def is_locked(self, *, tables: bool = False) -> bool:
+        """Return whether another session holds the global read lock, or also a lock on a table."""
+
+    @abstractmethod
+    def lock_keeper(self) -> int | None:
+        """MariaDB: return the session of `KeepReadLock`."""
+
+    @abstractmethod
+    def waiting_writers(self) -> tuple[str, ...]:
+        """Return the clients whose writes wait for the global read lock, as `user@host`."""
+
+    # Accounts.
+
+    @abstractmethod
+    def missing_privileges(self) -> tuple[str, ...]:
+        """Return the privileges for a promotion that this account lacks."""
+
+    @abstractmethod
+    def unbound_accounts(self) -> str | None:
+        """MariaDB: return which accounts can write despite `read_only`, as text; None: `tx_read_only` binds all."""
+
+    @abstractmethod
+    def privileged_clients(self) -> set[str]:
+        """MariaDB: return the connected clients that `read_only` does not bind, except root and primacy."""
+
+    @abstractmethod
+    def backup_users(self) -> set[str]:
+        """Return the users that may take the global read lock."""
+
+    @abstractmethod
+    def replication_account(self, channel: str) -> ReplicationAccount | None:
+        """Return the account for a copy of a channel: by the configured query, the settings, or the channel itself."""
+
+    @abstractmethod
+    def stored_account(self, channel: str) -> ReplicationAccount | None:
+        """Return the account of a channel, if primacy's account can read it."""
+
+    # Clones.
+
+    @abstractmethod
+    def active_plugins(self) -> set[str]:
+        """Return the names of the loaded plugins."""
+
+    @abstractmethod
+    def why_cannot_receive(self, plugins: Set[str] = CLONE_PLUGIN) -> str:
+        """Return the privileges that are missing to make it a clone, with the remedy; empty if none are."""
+
+    @abstractmethod
+    def why_cannot_donate(self) -> str:
+        """Return the privileges that are missing to clone from it, with the remedy; empty if none are."""
+
+    @abstractmethod
+    def any_table(self, within: timedelta) -> str:
+        """Return the name of a table of applications; empty if it has none."""
+
+    @abstractmethod
+    def clone_history(self) -> CloneHistory:
+        """Return what it remembers of clones into itself."""
+
+    @abstractmethod
+    def clone_progress(self) -> tuple[int, int]:
+        """Return the copied and the expected bytes of a running clone."""

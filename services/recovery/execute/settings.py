@@ -6,17 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import Final
 
-from services.recovery.execute.queries import Credentials
-from services.recovery.execute.session import FencedSession
-from services.recovery.execute.waiting import RetryPolicy
+from services.recovery.execute.accounts import Credentials
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
-
-_READER: Final = 0
-"""Token of sessions that only read: no executor has it, and the lock is not taken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,13 +67,3 @@ class ExecutorSettings:
     credentials: Credentials = field(default_factory=Credentials)
     servers: Callable[[], TopologySnapshot] = TopologySnapshot
     export_dir: Path = Path("exports")
-
-    def session(
-        self,
-        key: InstanceKey,
-        token: int = _READER,
-        connection: ConnectionSettings | None = None,
-        retry: RetryPolicy | None = None,
-    ) -> FencedSession:
-        """Return a session that is not open, by default one that only reads."""
-        return FencedSession(key, connection or self.connection, token, self.servers, retry)

@@ -6,8 +6,8 @@ The session checks the lease before every changing statement; waiting and readin
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -27,8 +27,8 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.operations import (
+    AdmitWrites,
     ChangeSource,
-    EnableEvent,
     EndRescue,
     KeepReadLock,
     KillSessions,
@@ -46,39 +46,22 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import applied_all, channel_from, executed, missing, received, unapplied
 from services.recovery.core.replicate_from import UNKNOWN_HOST, endpoint_for
-from services.recovery.execute.queries import (
-    Credentials,
-    applier_activity,
-    lock_keeper,
-    read_semi_sync,
-    read_server,
-    read_settings,
-    with_account,
-)
-from services.recovery.execute.session import FencedSession
+from services.recovery.execute.accounts import Credentials
+from services.recovery.execute.adapter import Adapter
+from services.recovery.execute.session import Client, Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.waiting import ProgressDeadline, RetryPolicy, polls
-from services.shared.mysql.dialect import MASK, Statement
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, is_abbreviated, parse_gtid_set
-from services.shared.mysql.read_only import ADMIT
-from services.shared.mysql.replication_status import RESCUE_CHANNEL, rescue_channel_from_rows
-from services.shared.mysql.results import Row
+from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.value import altered
 
-_UNKNOWN_VARIABLE: Final = 1193
-LOCK_WAIT_TIMEOUT: Final = 1205
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
-_KEPT_USERS: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
-_SESSIONS: Final = (
-    "SELECT ID AS id, USER AS user, COMMAND AS command, STATE AS state,"
-    " SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me, CONNECTION_ID() AS mine FROM "
-)
 
 
 class StillStopping(StatementFailed):
@@ -108,9 +91,10 @@ class Work(Generic[CommandT_co]):
     """One command on one server, with what it needs."""
 
     command: CommandT_co
-    session: FencedSession
+    session: Session
     guard: LeaseGuard
     settings: ExecutorSettings
+    adapter: Adapter
 
     @property
     def limits(self) -> StepLimits:
@@ -128,14 +112,38 @@ class Work(Generic[CommandT_co]):
         return replace(self.command.instance, flavor=dialect.flavor, version=dialect.version_text)
 
     def read(self) -> Instance:
-        return read_server(self.session, self.instance)
+        return self.session.read_server(self.instance)
 
-    def reader(self, key: InstanceKey) -> FencedSession:
+    def reader(self, key: InstanceKey) -> Session:
         """Return a session, not open, that reads another server and waits for it as long as for this one."""
-        return self.settings.session(key, retry=self.session.retry)
+        return self.adapter.session(key, retry=self.session.retry)
 
-    def rescue_channel(self) -> ReplicationChannel | None:
-        return rescue_channel_from_rows(self.session.query(self.session.dialect.show_replication_status)[0])
+    def companion(self) -> Session:
+        """Return a second session, not open, that acts under the lock of the first one while that one waits."""
+        return self.adapter.session(self.session.key, self.session.token).act_for(self.session)
+
+    def clients(self) -> list[Client]:
+        return self.session.clients(stalled=self.instance.stalled)
+
+    @contextmanager
+    def pending(
+        self, operation: Operation, bound: timedelta, within: timedelta, password: str | None = None, grace_s: float = 0
+    ) -> Iterator[Future[None]]:
+        """Send an operation from another thread; abort its session if it outlasts the block by more than a grace."""
+        thread = self.adapter.threads("pending", 1)
+        pending = thread.submit(self.session.send, operation, self.guard, bound, within, password)
+        try:
+            yield pending
+        finally:
+            if not self.adapter.wait(pending, grace_s):
+                self.session.abort()
+                self.adapter.wait(pending, None)
+            thread.shutdown(wait=False)
+
+    def remember_account(self, channel: str) -> None:
+        """Keep the stored account of a channel that is about to be deleted, if primacy's account can read it."""
+        if (account := self.session.stored_account(channel)) is not None:
+            self.credentials.promoted[self.command.recovery.cluster_id] = account
 
     def sql(self, *operations: Operation) -> tuple[str, ...]:
         return sql_of(operations, self.session.dialect)
@@ -148,7 +156,7 @@ class Work(Generic[CommandT_co]):
             password: Replaces the mask in its statements.
 
         Raises:
-            LeaseLost, MysqlError: See `FencedSession.change`.
+            LeaseLost, MysqlError: See `Session.send`.
         """
         if isinstance(operation, ChangeSource):
             operation = operation.via(self.endpoint_of(operation.config.source))
@@ -160,26 +168,25 @@ class Work(Generic[CommandT_co]):
             case KeepReadLock():
                 keep_read_lock(self)
             case EndRescue():
-                if self.rescue_channel() is not None:
+                if self.session.rescue_channel() is not None:
                     self.send(StopReplica(channel=RESCUE_CHANNEL))
                     self.send(ResetReplica(RESCUE_CHANNEL))
             case StopReplica() | StartReplica():
                 if not self.send_or_leave(operation, self.limits.stopping):
                     raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
             case SetSemiSync(source=True, waits_without_replicas=True):
-                self._set_semi_sync(operation, self.limits.semi_sync)
+                self.session.send(operation, self.guard, self.limits.semi_sync)
                 # After a fallback, no commit waits until a replica has caught up, or the source side is enabled anew.
-                if read_semi_sync(self.session, self.instance).semi_sync.source_status is False:
+                if self.session.read_semi_sync(self.instance).semi_sync.source_status is False:
                     self.send(SetSemiSync(source=False))
                     self.send(SetSemiSync(source=True))
             case SetSemiSync() | PersistOptions():
-                self._set_semi_sync(operation, bound or self.limits.semi_sync)
+                self.session.send(operation, self.guard, bound or self.limits.semi_sync)
             case _:
                 bound = bound or self.limits.statement
                 if operation.enables_writes or isinstance(operation, StartRescue):
                     self.admit(bound)
-                for sql in self.sql(operation):
-                    self.session.change(Statement(sql, password if MASK in sql else None), self.guard, bound)
+                self.session.send(operation, self.guard, bound, password=password)
 
     def endpoint_of(self, source: InstanceKey) -> InstanceKey:
         """Return the endpoint at which this server is to connect to another one."""
@@ -187,41 +194,18 @@ class Work(Generic[CommandT_co]):
 
     def send_or_leave(self, operation: Operation, within: timedelta | None = None) -> bool:
         """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
-        statement: str | Statement
-        if isinstance(operation, StartReplica):
-            statement = with_account(self.session, self.credentials, operation)
-            if Threads.SQL in operation.threads:
-                self.admit(self.limits.stopping)
-        elif isinstance(operation, EnableEvent) and not operation.logged:
-            log_off, _, log_on = self.sql(operation)
-            self.session.query(log_off)
-            try:
-                return self.send_or_leave(altered(operation, logged=True), within)
-            finally:  # Later steps use the same session.
-                self.session.query(log_on)
-        else:
-            (statement,) = self.sql(operation)
-        return self.session.change_or_leave(statement, self.guard, self.limits.stopping, within or self.limits.stop)
+        if isinstance(operation, StartReplica) and Threads.SQL in operation.threads:
+            self.admit(self.limits.stopping)
+        return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within or self.limits.stop)
 
     def admit(self, bound: timedelta) -> None:
-        """End the part of `RefuseAllWrites` that goes beyond `read_only`, and that would also bind the applier."""
+        """Send `AdmitWrites` to a MariaDB server."""
         if self.session.dialect.mariadb:
-            self.session.change(ADMIT, self.guard, bound)
-
-    def _set_semi_sync(self, switch: Operation, bound: timedelta) -> None:
-        """Set the variables, under their older names on a new server that has loaded the older plugin."""
-        for statement in self.sql(switch):
-            try:
-                self.session.change(statement, self.guard, bound)
-            except StatementFailed as error:
-                if error.number != _UNKNOWN_VARIABLE:
-                    raise
-                older = statement.replace("_source", "_master").replace("_replica", "_slave")
-                self.session.change(older, self.guard, bound)
+            self.session.send(AdmitWrites(), self.guard, bound)
 
     def limit_lock_waits(self, timeout: timedelta) -> None:
         """Set how long statements wait for a lock, in whole seconds: a waiting one may block every commit."""
-        self.session.query(f"SET SESSION lock_wait_timeout = {timeout.total_seconds():.0f}")
+        self.session.limit_lock_waits(timeout)
         self.session.has_state = True
 
     @property
@@ -248,7 +232,7 @@ class Work(Generic[CommandT_co]):
 
         Raises:
             StepFailed: One was refused.
-            LeaseLost, MysqlError: See `FencedSession.change`.
+            LeaseLost, MysqlError: See `Session.send`.
         """
         for index, operation in enumerate(operations):
             with self.attempt(*operations[index:], *then):
@@ -269,7 +253,7 @@ AnyWork = Work[Command]
 
 
 def end_application_sessions(work: AnyWork) -> int:
-    return sum(work.session.kill(int(row["id"]), work.guard) for row in application_sessions(work))
+    return sum(work.session.kill(client.id, work.guard) for client in application_sessions(work))
 
 
 def keep_read_lock(work: AnyWork) -> bool:
@@ -280,36 +264,23 @@ def keep_read_lock(work: AnyWork) -> bool:
     bound = work.limits.fence_statement
     if not work.read().tx_read_only:
         return False
-    if lock_keeper(work.session) is not None:
+    if work.session.lock_keeper() is not None:
         end_application_sessions(work)  # Any client may take the name of the keeper's lock.
-        if lock_keeper(work.session) is not None:
+        if work.session.lock_keeper() is not None:
             return True
     work.session.take(work.guard)
-    with suppress(MysqlError), work.session.companion(work.settings.connection) as keeper:
-        keeper.leave(work.sql(KeepReadLock())[0], work.guard, bound)
+    with suppress(MysqlError), work.companion() as keeper:
+        keeper.leave(KeepReadLock(), work.guard, bound)
         for attempt, _ in enumerate(polls(bound)):
-            if lock_keeper(work.session) == keeper.connection_id:
+            if work.session.lock_keeper() == keeper.connection_id:
                 return True
             if attempt:  # New writes queue behind the request; a commit before it may wait for a replica.
                 end_application_sessions(work)
     return False
 
 
-def application_sessions(work: AnyWork) -> list[Row]:
-    return [row for row in sessions(work) if _is_application(row)]
-
-
-def sessions(work: AnyWork) -> Sequence[Row]:
-    if work.instance.stalled:  # The table may need a temporary file.
-        own = {"me": work.settings.connection.user, "mine": work.session.connection_id}
-        (rows,) = work.session.query("SHOW PROCESSLIST")
-        return [{name.lower(): value for name, value in row.items()} | own for row in rows]
-    return work.session.query(f"{_SESSIONS}{work.session.dialect.processlist}")[0]
-
-
-def _is_application(row: Row) -> bool:
-    kept = row["user"] in (*_KEPT_USERS, row["me"]) or str(row["command"]).startswith(("Binlog Dump", "Daemon"))
-    return not kept and row["id"] != row["mine"]
+def application_sessions(work: AnyWork) -> list[Client]:
+    return [client for client in work.clients() if client.is_application]
 
 
 def when_applied(work: AnyWork, source: InstanceKey) -> Instance:
@@ -334,7 +305,7 @@ def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> St
     channel = channel_from(state, source)
     if channel is None or channel.io_errno != UNKNOWN_HOST or not applied_all(state, source):
         return None
-    state = read_settings(work.session, state)
+    state = work.session.read_settings(state)
     channel, address = channel_from(state, source), endpoint_for(state, source, work.session.servers())
     if channel is None or address in (source, channel.endpoint):
         return None
@@ -384,7 +355,7 @@ def catch_up(work: Work[ApplierCommand]) -> StepResult:
 
 def retry_policy(command: Command, guard: LeaseGuard, limits: StepLimits) -> RetryPolicy | None:
     """Return how long a step that begins now tries to get an answer; None: it makes one attempt."""
-    step, now_s, check_lease = command.step, time.monotonic(), partial(guard.check, 0)
+    step, now_s, check_lease = command.step, monotonic_s(), partial(guard.check, 0)
     match command:
         case _ if step.kind is StepKind.FENCE:  # The failure timeout was its wait. It is repeated as a new step.
             return None
@@ -418,12 +389,11 @@ def _target(work: Work[ApplierCommand], state: Instance) -> GtidSet | None:
 
 def _await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, source: InstanceKey) -> StepResult:
     """Wait until a set is applied; give up after the timeout or an error of the applier."""
-    started, watch, awaited = time.monotonic(), ApplierWatch(work), _awaited(work, state, target)
+    started, watch, awaited = monotonic_s(), ApplierWatch(work), _awaited(work, state, target)
     while True:
         work.guard.wait_on()
-        wait = work.session.dialect.wait_for_gtids(awaited, min(_WAIT_SLICE, watch.left))
-        if work.session.query(wait.sql(), within=timedelta(seconds=3))[0][0]["done"] == 0:
-            outcome = f"applied its relay log in {time.monotonic() - started:.3f} s"
+        if work.session.wait_for_gtids(awaited, min(_WAIT_SLICE, watch.left)):
+            outcome = f"applied its relay log in {monotonic_s() - started:.3f} s"
             return _applied(work, outcome, work.read())
         state = work.read()
         if work.command.step.kind is StepKind.CATCH_UP and (start := change_to_address(work, state, source)):
@@ -444,16 +414,16 @@ class ApplierWatch:
 
     def __init__(self, work: Work[ApplierCommand]) -> None:
         self._work = work
-        self._began_s = time.monotonic()
+        self._began_s = monotonic_s()
         command = work.command
         longest_s = math.inf if command.longest is None else command.longest.total_seconds()
         self._deadline = ProgressDeadline(
-            command.timeout.total_seconds(), time.monotonic(), lasting=command.lasting, longest_s=longest_s
+            command.timeout.total_seconds(), monotonic_s(), lasting=command.lasting, longest_s=longest_s
         )
 
     @property
     def left(self) -> timedelta:
-        return timedelta(seconds=max(self._deadline.left_s(time.monotonic()), 0.001))
+        return timedelta(seconds=max(self._deadline.left_s(monotonic_s()), 0.001))
 
     def failed(self, error: str) -> ApplierResult:
         """Return the result of a wait that has ended early."""
@@ -470,11 +440,10 @@ class ApplierWatch:
             position: Changes with each applied transaction. A large one may take longer than the timeout, so the rows
                 that were written count, too, and so does a statement that is being executed, such as `ALTER TABLE`.
         """
-        work, step, now_s = self._work, self._work.command.step, time.monotonic()
+        work, step, now_s = self._work, self._work.command.step, monotonic_s()
         if work.command.lasting:
-            counted = work.session.query(work.session.dialect.show_rows_written)[0]
-            position = position, tuple(str(row["Value"]) for row in counted)
-        activity = applier_activity(work.session)
+            position = position, work.session.rows_written()
+        activity = work.session.applier_activity()
         executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
         doing = f"executes ({activity or 'applying changes'})" if executes else "does not execute"
         backlog = abbreviated(str(unapplied(state, source) or "an unknown amount"))

@@ -19,7 +19,6 @@ lock is kept: the server receives and acknowledges, and applies nothing until an
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -49,23 +48,12 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import by_position, channel_from, executed, missing
 from services.recovery.core.safety.loss import unbound_warning
+from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import catch_up_by_position, reaches
-from services.recovery.execute.fence import WATCH, fence, force_read_only, judged, pending_fences
-from services.recovery.execute.queries import (
-    ReplicationAccount,
-    changes_data,
-    end_of_log,
-    how_read_only,
-    privileged_clients,
-    read_configuration,
-    read_server,
-    read_settings,
-    unbound_accounts,
-)
+from services.recovery.execute.fence import WATCH, fence, force_read_only, how_read_only, judged, pending_fences
 from services.recovery.execute.replicas import await_connected, repoint, set_replica_side
-from services.recovery.execute.session import FencedSession
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
 from services.recovery.execute.steps import (
-    LOCK_WAIT_TIMEOUT,
     AnyWork,
     StepFailed,
     Work,
@@ -77,7 +65,7 @@ from services.recovery.execute.steps import (
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
-from services.shared.mysql.privileges import Task, missing_privileges
+from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -102,20 +90,20 @@ def _catch_up_with_blocked(work: Work[ApplierCommand], key: InstanceKey) -> Step
     MySQL logs the end of prepared XA transactions and FLUSH statements even with `super_read_only`, and an
     administrator may have disabled that.
     """
-    deadline = time.monotonic() + work.limits.write_block.total_seconds()
+    deadline = monotonic_s() + work.limits.write_block.total_seconds()
     try:
         with work.reader(key) as source:
             while True:
                 result = catch_up(work)
                 if result.state is not StepState.DONE or not isinstance(result, ApplierResult):
                     return result
-                state = read_server(source, Instance(key))
+                state = source.read_server(Instance(key))
                 if state.read_only is not True:
                     return work.failed(f"{key} is writable again")
                 position = state.executed_gtid_set
                 if has_executed(replace(state, executed_gtid_set=result.gtid_set or ""), position):
                     return replace(result, source_gtid_set=position)
-                if time.monotonic() >= deadline:
+                if monotonic_s() >= deadline:
                     return work.failed(f"{key} is read-only but still writes to its binary log")
                 work = replace(work, command=replace(work.command, target=position))
     except MysqlError as error:
@@ -124,7 +112,7 @@ def _catch_up_with_blocked(work: Work[ApplierCommand], key: InstanceKey) -> Step
         return catch_up(work)  # The connection failed after the block: the position at that time is known.
 
 
-def why_behind(work: AnyWork, source: FencedSession, replica: FencedSession, timeout: timedelta) -> str:
+def why_behind(work: AnyWork, source: Session, replica: Session, timeout: timedelta) -> str:
     """Wait until a replica keeps up with its source; return why it does not, or nothing.
 
     Args:
@@ -144,42 +132,34 @@ def why_behind(work: AnyWork, source: FencedSession, replica: FencedSession, tim
         return f"{other.key} could not be read: {describe(error)}"
 
 
-def _why_behind(work: AnyWork, source: FencedSession, replica: FencedSession, timeout: timedelta) -> str:
+def _why_behind(work: AnyWork, source: Session, replica: Session, timeout: timedelta) -> str:
     short = work.limits.lag_at_block
-    deadline = time.monotonic() + timeout.total_seconds()
+    deadline = monotonic_s() + timeout.total_seconds()
     while True:
         work.guard.wait_on()
-        position = read_server(source, Instance(source.key)).executed_gtid_set
-        state = read_server(replica, Instance(replica.key))
+        position = source.read_server(Instance(source.key)).executed_gtid_set
+        state = replica.read_server(Instance(replica.key))
         if by_position(state, source.key):
             keeps_up = reaches(work, replica, source, short)
         else:
             keeps_up = _soon_has(replica, state, position, short)
         if keeps_up:
             return ""
-        if time.monotonic() >= deadline:
+        if monotonic_s() >= deadline:
             return (
                 f"{replica.key} does not keep up with {source.key}: after"
                 f" {short.total_seconds() * 1000:g} ms it had still not applied the transactions read there"
             )
 
 
-def _soon_has(replica: FencedSession, state: Instance, position: str, within: timedelta) -> bool:
+def _soon_has(replica: Session, state: Instance, position: str, within: timedelta) -> bool:
     # Read first: MariaDB can wait only for replicated transactions, not for those the server wrote itself.
-    wait = replica.dialect.wait_for_gtids(position, within)
-    return has_executed(state, position) or replica.query(wait.sql(), within=timedelta(seconds=3))[0][0]["done"] == 0
+    return has_executed(state, position) or replica.wait_for_gtids(position, within)
 
 
 def has_executed(replica: Instance, position: str) -> bool:
     wanted, applied = executed(replace(replica, executed_gtid_set=position)), executed(replica)
     return wanted is not None and applied is not None and not missing(wanted, applied)
-
-
-_WAITING: Final = (
-    "SELECT DISTINCT CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM information_schema.processlist"
-    " WHERE state IN ('Waiting for backup lock', 'Waiting for global read lock')"
-    " AND command <> 'Killed' AND user NOT IN ('system user', SUBSTRING_INDEX(USER(), '@', 1)) ORDER BY client"
-)
 
 
 class StillWritten(StepFailed):
@@ -202,15 +182,15 @@ def block_every_account(work: AnyWork) -> None:
 def _note_privileged_clients(work: AnyWork) -> None:
     if work.session.dialect.mariadb:
         with suppress(StatementFailed):  # The query may need a temporary file, and must not prevent a fence.
-            work.session.privileged_clients |= privileged_clients(work.session)
+            work.session.earlier_clients |= work.session.privileged_clients()
 
 
 def _known_privileged_clients(work: AnyWork) -> list[str]:
     """Return the privileged clients of a former primary, or else of its successor: they may come back at any time."""
-    clients, successor = work.session.privileged_clients, work.command.recovery.successor
+    clients, successor = work.session.earlier_clients, work.command.recovery.successor
     if not clients and successor is not None:
         with suppress(MysqlError), work.reader(successor) as session:
-            clients = privileged_clients(session)
+            clients = session.privileged_clients()
     return sorted(clients)
 
 
@@ -276,7 +256,7 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
     if not clients:
         return ""
     evidence = f"{clients[0]} could write here" if known else f"{', '.join(clients)} still writes here"
-    return f"; {evidence}, and the server is {how_read_only(unbound_accounts(work.session))}"
+    return f"; {evidence}, and the server is {how_read_only(work.session.unbound_accounts())}"
 
 
 def _lock_out_on_failure(work: AnyWork, follow: Callable[[], StepResult]) -> StepResult:
@@ -299,50 +279,39 @@ def _lock_out(work: AnyWork) -> None:
 
 def _still_writing(work: AnyWork) -> tuple[str, ...]:
     for _ in polls(WATCH):
-        waiting = work.session.query(_WAITING)[0]
-        if waiting:
-            return tuple(str(row["client"]) for row in waiting)
+        if waiting := work.session.waiting_writers():
+            return waiting
     return ()
 
 
 _LAST_CHECK: Final = timedelta(seconds=2)
 """Longest wait for the target to keep up again right before writes are blocked; covered by the hold of BLOCK."""
-_WRITING: Final = (
-    "SELECT trx_mysql_thread_id AS id, COALESCE(TIMESTAMPDIFF(SECOND,"
-    " CONVERT_TZ(trx_started, 'SYSTEM', @@SESSION.time_zone), NOW()), 0) AS age_s"
-    " FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0"
-    " ORDER BY trx_started LIMIT 1"
-)
-"""The oldest transaction with changes; those of replication threads run only on replicas, and are short."""
 
 
 def preflight(work: AnyWork) -> StepResult:
     """Check the requirements of a switchover on a server, or read its configuration; changes nothing."""
     if work.command.recovery.kind is RecoveryKind.RECONCILE:
-        return work.done("read", reading=read_configuration(work.session, work.read()))
-    state = read_settings(work.session, work.read())
-    grants = tuple(str(next(iter(row.values()))) for row in work.session.query("SHOW GRANTS")[0])
-    lacking = missing_privileges(grants, [Task.RECOVER], work.session.dialect)
-    if lacking:
+        return work.done("read", reading=work.session.read_configuration(work.read()))
+    state = work.session.read_settings(work.read())
+    if lacking := work.session.missing_privileges():
         return work.failed(f"primacy's account lacks {', '.join(lacking)} there: grant it", reading=state)
     if state.key == work.command.recovery.failed:
         return _preflight_primary(work, state)
     channel = channel_from(state, work.command.recovery.failed)
-    has_account = channel is not None and work.credentials.find(work.session, channel.name) is not None
+    has_account = channel is not None and work.session.replication_account(channel.name) is not None
     return PreflightResult(work.number, StepState.DONE, "ready", reading=state, has_account=has_account)
 
 
 def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
-    oldest = work.session.query(_WRITING)[0]
-    limit = work.limits.long_transaction
-    if oldest and timedelta(seconds=int(oldest[0]["age_s"])) >= limit:
+    oldest, limit = work.session.oldest_write(), work.limits.long_transaction
+    if oldest is not None and oldest[1] >= limit:
         return work.failed(
-            f"session {oldest[0]['id']} has been changing data for {oldest[0]['age_s']} s without a commit, longer than"
-            f" {limit.total_seconds():g} s: let it end, or kill it",
+            f"session {oldest[0]} has been changing data for {oldest[1].total_seconds():.0f} s without a commit,"
+            f" longer than {limit.total_seconds():g} s: let it end, or kill it",
             reading=state,
         )
     _note_privileged_clients(work)
-    warning = unbound_warning(state.key, work.session.privileged_clients)
+    warning = unbound_warning(state.key, work.session.earlier_clients)
     outcome = "; ".join(filter(None, ("is writable and has no long-running transaction", warning)))
     return work.done(outcome, reading=state)
 
@@ -362,14 +331,14 @@ def block(work: AnyWork) -> StepResult:
         return StepResult(work.number, StepState.SKIPPED, behind)
     work.session.take(work.guard)
     _note_privileged_clients(work)
-    began = time.monotonic()
+    began = monotonic_s()
     if mariadb:
         block_every_account(work)
         outcome = "read-only for every account; application sessions were closed"
     else:
         outcome = f"read-only; application sessions closed: {force_read_only(work, work.limits.block_wait)}"
     position = work.read().executed_gtid_set
-    since = timedelta(seconds=time.monotonic() - began)
+    since = timedelta(seconds=monotonic_s() - began)
     return BlockResult(work.number, StepState.DONE, outcome, gtid_set=position, since=since)
 
 
@@ -429,7 +398,7 @@ def _errant_gtids(work: Work[ApplierCommand]) -> str:
     state = work.read()
     try:
         with work.reader(work.command.successor) as session:
-            present = read_server(session, Instance(session.key))
+            present = session.read_server(Instance(session.key))
     except MysqlError:
         return ""
     return str(extra_of(state, present) or "")
@@ -441,14 +410,14 @@ def _place(work: Work[ApplierCommand]) -> None:
     This is refused if it has written changes since it became read-only: they could not be detected later.
     """
     position, successor = work.command.recovery.promotion_position, work.command.successor
-    state = read_settings(work.session, work.read())
+    state = work.session.read_settings(work.read())
     channel = channel_from(state, successor)
     begins = channel.read_position if channel is not None else None
     if position is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
         return
     planned = (ChangeSource.of(channel, successor, position.successor),)
-    end = end_of_log(work.session)
-    if end is None or changes_data(work.session, position.failed, end):
+    end = work.session.end_of_log()
+    if end is None or work.session.changes_data(position.failed, end):
         at = f"{position.failed.file}:{position.failed.position}"
         problem = f"its binary log has grown since it became read-only at {at}: compare its data with {successor}"
         raise StepFailed(problem, planned)
@@ -460,11 +429,11 @@ def copied_channel(
 ) -> tuple[ReplicationChannel | None, ReplicationAccount | None]:
     """Return the channel of a replica from a source, and a replication account."""
     with work.reader(replica) as session:
-        state = read_settings(session, read_server(session, Instance(replica)))
+        state = session.read_settings(session.read_server(Instance(replica)))
         channel = channel_from(state, source)
         if channel is None:
             return None, None
-        account = work.credentials.find(session, channel.name)
+        account = session.replication_account(channel.name)
     settings = channel.settings or ChannelSettings()
     user = settings.user if account is None else account.user
     return replace(channel, settings=replace(settings, user=user)), account

@@ -1,25 +1,18 @@
-"""Waiting for a server: late answers, polls, the deadline for an applier, and the return of a vanished host.
-
-The kernel repeats an unanswered connection attempt after 1, 3 and 7 s, and a query on an open connection after growing
-pauses too. During this time, applications could write to a former primary. So five new attempts are made per second,
-which detect the return within 0.2 s.
-"""
+"""Waiting for a server: late answers, polls, the deadline for an applier, and the return of a vanished host."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
 import math
-import time
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import chain, repeat
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
-from services.shared.topology.key import InstanceKey
+from services.shared.runtime.clock import monotonic_s, sleep
 
 T = TypeVar("T")
 
@@ -63,12 +56,12 @@ class RetryPolicy:
 
     def attempts(self) -> Iterator[timedelta]:
         """Yield how long each attempt may take: at once, and after growing pauses until the deadline."""
-        deadline_s = min(time.monotonic() + self.timeout.total_seconds(), self.end_s)
+        deadline_s = min(monotonic_s() + self.timeout.total_seconds(), self.end_s)
         for pause_s in _growing(_RETRY_PAUSES_S):
-            yield timedelta(seconds=min(max(deadline_s - time.monotonic(), 0), _LONGEST_ATTEMPT_S))
-            if time.monotonic() + pause_s >= deadline_s:
+            yield timedelta(seconds=min(max(deadline_s - monotonic_s(), 0), _LONGEST_ATTEMPT_S))
+            if monotonic_s() + pause_s >= deadline_s:
                 return
-            time.sleep(pause_s)
+            sleep(pause_s)
             self.check()
 
     def run(self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
@@ -93,19 +86,19 @@ def polls(within: timedelta) -> Iterator[None]:
 
     The last poll begins after the timeout: a late answer to an earlier one may describe a state that is long past.
     """
-    deadline_s = time.monotonic() + within.total_seconds()
+    deadline_s = monotonic_s() + within.total_seconds()
     for pause_s in _growing():
-        is_last = time.monotonic() >= deadline_s
+        is_last = monotonic_s() >= deadline_s
         yield
         if is_last:
             return
-        time.sleep(min(pause_s, max(deadline_s - time.monotonic(), 0)))
+        sleep(min(pause_s, max(deadline_s - monotonic_s(), 0)))
 
 
 def pauses() -> Iterator[None]:
     """Sleep for each step, a little longer each time; never ends."""
     for pause_s in _growing():
-        time.sleep(pause_s)
+        sleep(pause_s)
         yield
 
 
@@ -202,40 +195,15 @@ class TimeLimit:
 
 
 _EVERY_S: Final = 0.2
-_ATTEMPT_S: Final = 1.0
-"""Attempts overlap: the answer of a distant host may take longer than the pause between them."""
 
 
-async def answered_attempt(key: InstanceKey, within: timedelta) -> int | None:
-    """Wait until a host accepts or refuses a connection; return the number of the answered attempt, or None.
+async def is_back_before(answer: asyncio.Task[object], connecting: Coroutine[Any, Any, int | None]) -> bool:
+    """Wait for an answer; return whether a vanished host accepts connections again before it arrives.
 
-    0: the first attempt was answered, so the host was reachable: its server is dead, hangs, or is healthy.
+    Args:
+        connecting: The result of `Adapter.answered_attempt`.
     """
-    answered: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-
-    async def attempt(number: int, addresses: Iterable[str]) -> None:
-        with suppress(OSError):  # This includes timeouts.
-            async with asyncio.timeout(_ATTEMPT_S):
-                await _connect(addresses, key.port)
-            if not answered.done():
-                answered.set_result(number)
-
-    addresses = await _resolved(key, within)
-    async with asyncio.TaskGroup() as group:
-        attempts = []
-        for number in range(int(within.total_seconds() / _EVERY_S)):
-            attempts.append(group.create_task(attempt(number, addresses)))
-            await asyncio.wait({answered}, timeout=_EVERY_S)
-            if answered.done():
-                break
-        for task in attempts:
-            task.cancel()
-    return answered.result() if answered.done() else None
-
-
-async def is_back_before(answer: asyncio.Task[object], key: InstanceKey, within: timedelta) -> bool:
-    """Wait for an answer; return whether a vanished host accepts connections again before it arrives."""
-    attempt = asyncio.create_task(answered_attempt(key, within))
+    attempt = asyncio.create_task(connecting)
     try:
         await asyncio.wait({answer, attempt}, return_when=asyncio.FIRST_COMPLETED)
         if not answer.done() and attempt.result() == 0:
@@ -246,31 +214,3 @@ async def is_back_before(answer: asyncio.Task[object], key: InstanceKey, within:
         raise
     finally:
         attempt.cancel()
-
-
-async def _resolved(key: InstanceKey, within: timedelta) -> list[str]:
-    """Return the addresses of a host; resolved only once, because resolvers may be slow."""
-    with suppress(OSError):
-        async with asyncio.timeout(within.total_seconds()):
-            records = await asyncio.get_running_loop().getaddrinfo(key.host, key.port)
-            return list(dict.fromkeys(str(record[4][0]) for record in records))
-    return []
-
-
-async def _connect(addresses: Iterable[str], port: int) -> None:
-    """Connect to the first address that accepts, and return; a refusal by all of them counts too.
-
-    Raises:
-        OSError: An address did not respond, or there is none.
-    """
-    refused = False
-    for address in addresses:
-        try:
-            _, writer = await asyncio.open_connection(address, port)
-        except ConnectionRefusedError:
-            refused = True
-        else:
-            writer.close()
-            return
-    if not refused:
-        raise OSError("no address")

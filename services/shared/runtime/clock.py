@@ -24,6 +24,11 @@ def monotonic_s() -> float:
     return SYSTEM.get().monotonic_s()
 
 
+def sleep(seconds: float) -> None:
+    """Block the calling thread, which must not be that of the event loop."""
+    SYSTEM.get().sleep(seconds)
+
+
 def thread_cpu_s() -> float:
     """Return the processor time that the calling thread has used, in seconds."""
     return SYSTEM.get().thread_cpu_s()

@@ -6,13 +6,24 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Protocol
+
+
+class Lock(Protocol):
+    """A mutex, like `threading.Lock`."""
+
+    def acquire(self, blocking: bool = True) -> bool: ...
+
+    def release(self) -> None: ...
+
+    def locked(self) -> bool: ...
 
 
 class ExclusiveResource(ABC):
     """Closed by `release`, or by the thread that is using it at that time; never while it is in use."""
 
-    def __init__(self) -> None:
-        self.lock = threading.Lock()
+    def __init__(self, lock: Lock | None = None) -> None:
+        self.lock: Lock = lock or threading.Lock()
         self.released = False
         """No longer needed: a thread that gets the lock now must not use it."""
 
@@ -20,8 +31,11 @@ class ExclusiveResource(ABC):
     def use(self) -> Iterator[None]:
         """Wait until no other thread uses the resource, and lock it."""
         try:
-            with self.lock:
+            self.lock.acquire()
+            try:
                 yield
+            finally:
+                self.lock.release()
         finally:
             self._close_if_released()
 

@@ -39,6 +39,9 @@ class System(Protocol):
     def thread_cpu_s(self) -> float:
         """Return the processor time that the calling thread has used, in seconds."""
 
+    def sleep(self, seconds: float) -> None:
+        """Block the calling thread, which is not that of the event loop."""
+
     def random_bits(self, count: int) -> int:
         """Return a uniformly distributed number below `2**count`."""
 
@@ -51,6 +54,9 @@ class RealSystem:
 
     monotonic_s = staticmethod(time.monotonic)
     thread_cpu_s = staticmethod(time.thread_time)
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
 
     def boottime_ns(self) -> int:
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME)

@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.health.accounts import ReplicationUser, select_replication_users
+from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import READER_TASKS, RECOVERY_TASKS, accounts_script, missing_privileges
@@ -29,12 +30,12 @@ async def test_changes_of_accounts_show_while_replication_runs(flavor: Flavor) -
         settings = ExecutorSettings(ConnectionSettings(account.user, account.password, read_timeout=TIMEOUT))
 
         def replication_users() -> list[ReplicationUser]:
-            with settings.session(key) as session:
+            with MysqlAdapter(settings).session(key) as session:
                 rows = session.query(select_replication_users(session.dialect), within=TIMEOUT)[0]
             return [user for user in map(ReplicationUser.of, rows) if user.name == "repl"]
 
         def missing() -> Sequence[str]:
-            with settings.session(key) as session:
+            with MysqlAdapter(settings).session(key) as session:
                 grants = [
                     str(grant) for row in session.query("SHOW GRANTS", within=TIMEOUT)[0] for grant in row.values()
                 ]
@@ -72,7 +73,7 @@ async def test_one_script_creates_both_accounts_on_each_flavor(lab: Lab, flavor:
     await server.execute(*accounts_script(("reads@127.%", "it's"), ("changes@127.%", "it's")).split(";\n")[:-1])
     for user, tasks in (("reads", READER_TASKS), ("changes", RECOVERY_TASKS)):
         key = InstanceKey(server.host, server.port)
-        with ExecutorSettings(ConnectionSettings(user, "it's", read_timeout=TIMEOUT)).session(key) as session:
+        with MysqlSession(key, ConnectionSettings(user, "it's", read_timeout=TIMEOUT)) as session:
             grants = [str(grant) for row in session.query("SHOW GRANTS", within=TIMEOUT)[0] for grant in row.values()]
             assert not missing_privileges(grants, tasks, session.dialect)
             assert bool(missing_privileges(grants, RECOVERY_TASKS, session.dialect)) == (user == "reads")

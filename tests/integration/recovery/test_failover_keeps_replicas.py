@@ -13,7 +13,7 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.positions import received
-from services.recovery.execute.queries import Credentials, ReplicationAccount
+from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance

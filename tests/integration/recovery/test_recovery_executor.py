@@ -23,7 +23,9 @@ from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTra
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import SetOfflineMode
 from services.recovery.core.plan.steps import drain_step
-from services.recovery.execute.session import LOCK, FencedSession, end_statement
+from services.recovery.execute.mysql.adapter import MysqlSession
+from services.recovery.execute.mysql.connection import end_statement
+from services.recovery.execute.session import LOCK
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.instance import PromotionRule
@@ -371,7 +373,7 @@ async def test_lock_is_taken_in_advance_only_without_another_executor(deploy: De
     async def holder() -> object:
         return (await p.query(f"SELECT IS_USED_LOCK('{LOCK}') AS holder"))[0]["holder"]
 
-    older, newer = (FencedSession(key_of(p), settings, token) for token in (5, 7))
+    older, newer = (MysqlSession(key_of(p), settings, token) for token in (5, 7))
     with newer:
         with older:
             await asyncio.to_thread(newer.take_if_free)

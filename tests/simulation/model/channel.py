@@ -126,10 +126,19 @@ class Channel:
             self._applier.cancel()
             self.sql_state = ThreadState.OFF
 
+    @property
+    def is_executing(self) -> bool:
+        return self.busy_until_s > self._world.now_s and bool(self._server.data.relay_log)
+
+    @property
+    def waits_for_rest(self) -> bool:
+        """Whether the applier waits for the rest of a transaction that is no longer being received."""
+        is_waiting = self.has_half and self.io_state is ThreadState.OFF and not self._server.data.relay_log
+        return is_waiting and self.sql_state is ThreadState.ON
+
     def kill_waiting_applier(self) -> None:
         """Kill MySQL's parallel applier if it waits for the rest of a transaction; that leaves an error."""
-        is_waiting = self.has_half and self.io_state is ThreadState.OFF and not self._server.data.relay_log
-        if is_waiting and self._applier is not None and self.sql_state is ThreadState.ON:
+        if self.waits_for_rest and self._applier is not None:
             self._applier.cancel()
             self.sql_state, self.sql_errno = ThreadState.OFF, _PARALLEL_INCONSISTENT
 

@@ -68,6 +68,11 @@ class VirtualLoop:
         self._ready.append(handle)
         return handle
 
+    call_soon_threadsafe = call_soon
+
+    def is_closed(self) -> bool:
+        return False
+
     def call_at(
         self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None
     ) -> Handle:

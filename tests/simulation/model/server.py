@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import itertools
 import uuid
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -17,11 +18,12 @@ from services.shared.topology.server import WaitCause
 from tests.simulation.model.channel import Channel, Dump
 from tests.simulation.model.data import Data, Transaction
 from tests.simulation.model.differences import Release
+from tests.simulation.model.rescue import Rescue
 from tests.simulation.model.session import Account, Lock, Session
 from tests.simulation.model.world import World
 
 PORT: Final = 3306
-_DUPLICATE_KEY, _READ_ONLY, _INTERRUPTED = 1062, 1290, 1317
+_DUPLICATE_KEY, _LOCK_WAIT_TIMEOUT, _READ_ONLY, _INTERRUPTED = 1062, 1205, 1290, 1317
 _DIRTY_S: Final = 30.0
 """How long Linux keeps a written page in memory."""
 _UNFLUSHED_S: Final = 1.0
@@ -94,6 +96,7 @@ class Server:
         has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
         gate_until_s: Until then its agent refuses all new connections except those of primacy.
+        copies: For each copy that has replaced its data, whether it was complete.
         offer: The transactions that its agent serves for a rescue.
         process_id: Counts its starts.
         boot_id: Counts the starts of its host.
@@ -130,6 +133,10 @@ class Server:
     blocker_count: int = 0
     shows_super_read_only: bool = False
     variables: Variables = field(default_factory=Variables)
+    rescue: Rescue | None = None
+    lock_keeper: Session | None = None
+    copies: list[bool] = field(default_factory=list)
+    connection_ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
     sessions: list[Session] = field(default_factory=list)
     dumps: list[Dump] = field(default_factory=list)
     acknowledged: dict[int, int] = field(default_factory=dict)
@@ -178,7 +185,8 @@ class Server:
             task.cancel()
         for session in list(self.sessions):
             session.kill()
-        self.sessions, self.dumps = [], []
+        self.sessions, self.dumps, self.lock_keeper = [], [], None
+        self.rescue = self.rescue and Rescue(self, self.rescue.host)
         self.world.changed()
 
     async def shut_down(self) -> None:
@@ -226,12 +234,28 @@ class Server:
         """Return the sessions that hold a lock, or any lock."""
         return [session for session in self.sessions if session.lock is not None and lock in (None, session.lock)]
 
-    @property
-    def lock_keeper(self) -> Session | None:
-        """The session of `KeepReadLock`, which has no client."""
-        return next((session for session in self.sessions if not session.client), None)
+    async def take_read_lock(self, session: Session) -> None:
+        """Take the global read lock; new writes queue while it waits for running commits."""
+        session.lock = Lock.GLOBAL_READ
+        try:
+            await self._await_commits(session)
+        except StatementFailed:
+            session.lock = None
+            self.world.changed()
+            raise
 
-    def keep_read_lock(self) -> None:
+    async def _await_commits(self, session: Session) -> None:
+        session.awaits_commits = True
+        try:
+            await self.world.until(lambda: not self.commit_count or not session.is_open, session.lock_timeout_s)
+        finally:
+            session.awaits_commits = False
+        if self.commit_count and session.is_open:
+            raise StatementFailed(str(self.key), _LOCK_WAIT_TIMEOUT, "Lock wait timeout exceeded")
+        if self.commit_count:
+            raise StatementFailed(str(self.key), _INTERRUPTED, "Query execution was interrupted")
+
+    async def keep_read_lock(self, keeper: Session) -> None:
         """Hold the global read lock while `read_only` and `tx_read_only` are on, and kill the writes that wait."""
 
         def is_fenced() -> bool:
@@ -240,17 +264,15 @@ class Server:
         def writers() -> list[Session]:
             return [session for session in self.sessions if session.is_open and session.waiting is not None]
 
-        async def keep() -> None:
+        await self.take_read_lock(keeper)
+        if self.lock_keeper is None:
+            self.lock_keeper = keeper
             while is_fenced():
                 await self.world.until(lambda: not is_fenced() or (self.runs and writers()))
                 for writer in writers() if is_fenced() else ():
                     writer.kill()
-            keeper.close()
-
-        if self.lock_keeper is None:
-            keeper = Session(self, "", Account.PRIMACY, read_only=True, lock=Lock.GLOBAL_READ)
-            self.sessions.append(keeper)
-            self.spawn(keep())
+            self.lock_keeper = None
+        keeper.close()
 
     def admits(self, account: Account) -> bool:
         """Return whether the variables let a new session of an account write."""
@@ -268,12 +290,10 @@ class Server:
             self.blocker_count += 1
             self.shows_super_read_only = administrators and self.release.binds_administrators
             try:
-                await self.world.until(lambda: not self.commit_count or not session.is_open)
+                await self._await_commits(session)
             finally:
                 self.blocker_count -= 1
                 self.shows_super_read_only = False
-            if self.commit_count:
-                raise StatementFailed(str(self.key), _INTERRUPTED, "Query execution was interrupted")
         self.variables.read_only, self.origin = read_only, origin
         self.variables.super_read_only = read_only and administrators and self.release.binds_administrators
 
@@ -283,8 +303,7 @@ class Server:
         """Insert a row, or log a statement that changes nothing; raise `MysqlError` unless the client sees success."""
         world = self.world
         try:
-            if row is not None and session.read_only:
-                raise StatementFailed(str(self.key), _READ_ONLY, "Cannot execute statement in a READ ONLY transaction")
+            self._require_writable(session, row)
             while session.is_open and (self.blocker_count or self._is_locked_for(session)):
                 is_shown = self.blocker_count or self.holders(Lock.GLOBAL_READ)
                 session.waiting = WaitCause.LOCK if is_shown else WaitCause.UNKNOWN, world.now_s
@@ -292,10 +311,7 @@ class Server:
                 await world.until(
                     lambda: not session.is_open or not (self.blocker_count or self._is_locked_for(session))
                 )
-            variables = self.variables
-            is_bound = variables.super_read_only or (variables.read_only and session.account is Account.APPLICATION)
-            if row is not None and is_bound:
-                raise StatementFailed(str(self.key), _READ_ONLY, "The server is running with --read-only")
+            self._require_writable(session, row)
             if row in self.data.rows:
                 raise StatementFailed(str(self.key), _DUPLICATE_KEY, "Duplicate entry")
             if session.is_open:
@@ -308,18 +324,28 @@ class Server:
                 self.sessions.remove(session)
             session.waiting = None
 
+    def _require_writable(self, session: Session, row: int | None) -> None:
+        variables = self.variables
+        is_bound = variables.super_read_only or (variables.read_only and session.account is Account.APPLICATION)
+        if row is not None and (is_bound or session.read_only):
+            raise StatementFailed(str(self.key), _READ_ONLY, "The server is running with --read-only")
+
     def _is_locked_for(self, session: Session) -> bool:
         return any(holder is not session for holder in self.holders())
 
     def _own_transaction(self, row: int | None, transfer_s: float) -> Transaction:
-        data = self.data
         self.has_written |= row is not None
+        return Transaction(self.data.server_uuid, self.server_id, self.next_number, row, self.world.now_s, transfer_s)
+
+    @property
+    def next_number(self) -> int:
+        """The number in the GTID of its next own transaction."""
+        data = self.data
         if self.release.mariadb:
             known = (*data.binlog_state.values(), *filter(None, [data.replicated]))
         else:
             known = tuple(earlier for earlier in data.history if earlier.server_uuid == data.server_uuid)
-        number = 1 + max((earlier.number for earlier in known), default=0)
-        return Transaction(data.server_uuid, self.server_id, number, row, self.world.now_s, transfer_s)
+        return 1 + max((earlier.number for earlier in known), default=0)
 
     async def commit(self, next_transaction: Callable[[], Transaction], session: Session | None = None) -> Transaction:
         """Log a transaction of a client or of the applier, and wait for replicas if the settings require it."""

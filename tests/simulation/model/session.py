@@ -6,6 +6,7 @@ import asyncio
 import enum
 import errno
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Self, TypeVar
 
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _OFFLINE, _LOST = 3032, 2013
+_LEAVE_S: Final = 1.0
 _STATEMENT_S: Final = 0.0005
 
 
@@ -51,6 +53,8 @@ class Session:
         read_only: `tx_read_only` when it began.
         token: The fencing token of an executor; 0 = none.
         waiting: What its write waits for, and since when.
+        awaits_commits: Its request for the global read lock, or for `read_only`, waits for running commits.
+        has_executor_lock: It holds the named lock of recovery's executors.
         on_end: Called when the server ends it.
     """
 
@@ -63,6 +67,13 @@ class Session:
     lock: Lock | None = None
     waiting: tuple[WaitCause, float] | None = None
     on_end: Callable[[], None] | None = None
+    lock_timeout_s: float | None = None
+    awaits_commits: bool = False
+    has_executor_lock: bool = False
+    is_killed: bool = False
+
+    def __post_init__(self) -> None:
+        self.id = next(self.server.connection_ids)
 
     def __enter__(self) -> Self:
         return self
@@ -117,6 +128,11 @@ class Session:
             raise outcome[0]
         return outcome[0]
 
+    async def leave(self, statement: Callable[[], Awaitable[None]]) -> None:
+        """Send a statement that ends its session itself; the client does not wait."""
+        with suppress(MysqlError):
+            await self.execute(statement, _LEAVE_S, leaves=True)
+
     async def _arrive(self, timeout_s: float, *, at_process: bool) -> None:
         server, world = self.server, self.server.world
         await asyncio.sleep(world.delay_s(self.client, server.host))
@@ -140,13 +156,14 @@ class Session:
 
     def close(self) -> None:
         if self.is_open:
-            self.is_open, self.lock = False, None
+            self.is_open, self.lock, self.has_executor_lock = False, None, False
             if self.waiting is None:
                 self.server.sessions.remove(self)
             self.server.world.changed()
 
     def kill(self) -> None:
         if self.is_open:
+            self.is_killed = True
             self.close()
             if self.on_end is not None:
                 self.on_end()
@@ -172,5 +189,9 @@ async def connect(world: World, client: str, endpoint: InstanceKey, account: Acc
         raise StatementFailed(str(endpoint), _OFFLINE, "The server is currently in offline mode")
     session = Session(server, client, account, server.variables.tx_read_only)
     server.sessions.append(session)
-    await asyncio.sleep(4 * world.delay_s(client, server.host))
+    try:
+        await asyncio.sleep(4 * world.delay_s(client, server.host))
+    except asyncio.CancelledError:
+        session.close()
+        raise
     return session

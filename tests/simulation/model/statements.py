@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from services.recovery.core import operations as op
 from services.shared.mysql.errors import StatementFailed
+from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import ThreadState
 from tests.simulation.model.data import ChannelInfo
+from tests.simulation.model.rescue import Rescue
 from tests.simulation.model.server import Server
-from tests.simulation.model.session import UNPRIVILEGED, Lock, Session
+from tests.simulation.model.session import UNPRIVILEGED, Session
 
-_MUST_STOP, _NOT_CONFIGURED = 3081, 1200
+APPLIER_ID: Final = 0
+"""The connection ID of every applier."""
+_MUST_STOP, _NOT_CONFIGURED, _NO_SUCH_SESSION = 3081, 1200, 1094
 
 
 async def apply(session: Session, operation: op.Operation) -> None:
@@ -37,11 +42,16 @@ async def apply(session: Session, operation: op.Operation) -> None:
             variables.tx_read_only = isinstance(operation, op.RefuseWriteTransactions)
         case op.KillSessions():
             server.kill_applications()
-        case op.SetReadLock(held=held):
-            session.lock = Lock.GLOBAL_READ if held else None
-            await server.world.until(lambda: not (held and server.commit_count and session.is_open))
+        case op.Kill(connection_id=connection_id):
+            _kill(server, connection_id)
+        case op.AdmitWrites():
+            _admit(session)
+        case op.SetReadLock(held=True):
+            await server.take_read_lock(session)
+        case op.SetReadLock():
+            session.lock = None
         case op.KeepReadLock():
-            server.keep_read_lock()
+            await server.keep_read_lock(session)
         case op.SetSemiSync():
             was_enabled, did_wait = variables.source_enabled, variables.waits_without_replicas
             for name, value in operation.variables(server.release.dialect).items():
@@ -54,11 +64,45 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server.data.persisted |= options
         case op.ReleaseCommits():
             await server.write(session, None)
-        case op.InstallPlugin() | op.InstallSemiSync() | op.EndRescue():
-            pass  # Every plugin is loaded, and a rescue leaves no channel.
+        case op.InstallPlugin() | op.InstallSemiSync() | op.AllowDonor():
+            pass  # Every plugin is loaded, and every donor allowed.
+        case op.StartRescue(host=host):
+            server.rescue = Rescue(server, host)
+            server.rescue.start()
+        case op.StartReplica() | op.StopReplica() | op.ResetReplica() if operation.channel == RESCUE_CHANNEL:
+            await _change_rescue(server, operation)
         case _:
             await _change_channel(server, operation)
     server.world.changed()
+
+
+def _kill(server: Server, connection_id: int) -> None:
+    """Kill a session, also if only its statement is meant: the model does not tell these apart."""
+    if connection_id == APPLIER_ID:
+        server.channel.kill_waiting_applier()
+    elif session := next((session for session in server.sessions if session.id == connection_id), None):
+        session.kill()
+    else:
+        raise StatementFailed(str(server.key), _NO_SUCH_SESSION, "Unknown thread id")
+
+
+def _admit(session: Session) -> None:
+    server, variables = session.server, session.server.variables
+    session.read_only = False
+    if variables.tx_read_only or variables.applier_admits:
+        variables.tx_read_only = variables.applier_admits = False
+        server.kill_applications()
+
+
+async def _change_rescue(server: Server, operation: op.Operation) -> None:
+    if server.rescue is None:
+        raise StatementFailed(str(server.key), _NOT_CONFIGURED, "The channel does not exist")
+    if isinstance(operation, op.StartReplica):
+        server.rescue.start()
+    elif isinstance(operation, op.StopReplica):
+        await server.rescue.stop(applier=op.Threads.SQL in operation.threads)
+    else:
+        server.rescue = None
 
 
 async def _change_channel(server: Server, operation: op.Operation) -> None:

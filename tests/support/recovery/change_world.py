@@ -12,7 +12,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import ConsensusLeader, PublishedPrimary
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.execute.queries import Credentials
+from services.recovery.execute.accounts import Credentials
 from services.shared.registry.items import Registry
 from tests.support.lab import Fleet, LabInstance
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node

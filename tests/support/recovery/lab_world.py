@@ -24,8 +24,8 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.recovery import InterruptedStep, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
-from services.recovery.execute.executor import MysqlExecutor
-from services.recovery.execute.queries import Credentials, ReplicationAccount
+from services.recovery.execute.accounts import Credentials, ReplicationAccount
+from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now

@@ -20,11 +20,10 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.operations import EnableEvent, SetReadOnly
-from services.recovery.execute.executor import MysqlExecutor
+from services.recovery.execute.accounts import Credentials, ReplicationAccount
+from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor, MysqlSession
 from services.recovery.execute.promotion import promote
-from services.recovery.execute.queries import Credentials, ReplicationAccount, read_server
 from services.recovery.execute.rebuild import clone
-from services.recovery.execute.session import FencedSession
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.steps import Work
 from services.shared.mysql.connect import ConnectionSettings
@@ -151,7 +150,7 @@ def test_newer_executor_that_a_server_shows_counts_only_if_the_lease_is_not_rene
     """Root on a replica can open such a session; it would end each attempt of the failover."""
     lease = FakeLease(5, renewed=timedelta(seconds=3) if is_renewed else None)
     with mysql_stand_in(_shows_newer_executor) as server:
-        session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
+        session = MysqlSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
         if is_renewed:
             session.take(lease.guard())
@@ -174,9 +173,9 @@ class _Cloneable(_Replica):
 CommandT = TypeVar("CommandT", bound=Command)
 
 
-def _work(command: CommandT, session: FencedSession, credentials: Credentials) -> Work[CommandT]:
+def _work(command: CommandT, session: MysqlSession, credentials: Credentials) -> Work[CommandT]:
     settings = ExecutorSettings(ConnectionSettings("user", "everything"), credentials=credentials)
-    return Work(command, session, FakeLease(5).guard(), settings)
+    return Work(command, session, FakeLease(5).guard(), settings, MysqlAdapter(settings))
 
 
 def test_server_that_copies_another_one_gets_the_password_of_the_account_for_that() -> None:
@@ -185,9 +184,9 @@ def test_server_that_copies_another_one_gets_the_password_of_the_account_for_tha
         mysql_stand_in(_Cloneable(nobody, 9).answer) as server,
         mysql_stand_in(_Cloneable(nobody, 9).answer) as donor,
     ):
-        session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
+        session = MysqlSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
-        instance = read_server(session, replace(replica("a"), key=server.key))
+        instance = session.read_server(replace(replica("a"), key=server.key))
         command = Command(
             Step(1, StepKind.COPY, server.key, sequences.clone(donor.key), source=donor.key), RECOVERY, instance
         )
@@ -211,7 +210,7 @@ class _WithEvent(_Replica):
 def test_event_that_was_replaced_since_the_plan_does_not_run_as_its_former_definer(definer: str) -> None:
     """An application that may write events would get the privileges of an administrator."""
     with mysql_stand_in(_WithEvent(InstanceKey("127.0.0.1", 1), 9).answer) as server:
-        session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
+        session = MysqlSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
         planned = EnableEvent("shop", "clean", definer)
         step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), planned))
@@ -236,7 +235,7 @@ class _WithManyEvents(_Replica):
 def test_applications_do_not_wait_for_the_events_of_one_of_them() -> None:
     """An application can have thousands, and each takes a disk write."""
     with mysql_stand_in(_WithManyEvents(InstanceKey("127.0.0.1", 1), 9).answer) as server:
-        session = FencedSession(server.key, ConnectionSettings("user", ""), 5)
+        session = MysqlSession(server.key, ConnectionSettings("user", ""), 5)
         session.open()
         planned = tuple(EnableEvent("shop", str(each), "ann@%") for each in range(100))
         step = Step(1, StepKind.PROMOTE, server.key, (SetReadOnly(False), *planned))

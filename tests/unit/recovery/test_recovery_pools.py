@@ -7,15 +7,16 @@ import contextlib
 import socket
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.commands import Command, FenceCommand
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.execute.executor import MysqlExecutor
-from services.recovery.execute.session import FencedSession, IdleSessions
+from services.recovery.execute.mysql.adapter import MysqlExecutor, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.execute.slots import IdleSessions
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.topology.key import InstanceKey
 from tests.support.eventually import eventually
@@ -88,14 +89,14 @@ def connections(server: socket.socket) -> Iterator[socket.socket]:
 
 
 async def test_session_that_stood_by_too_late_is_closed() -> None:
-    stopped, made = threading.Event(), list[FencedSession]()
+    stopped, made = threading.Event(), list[MysqlSession]()
 
-    def make(key: InstanceKey, token: int) -> FencedSession:
-        made.append(FencedSession(key, ConnectionSettings("u", "p"), token))
+    def make(key: InstanceKey, token: int) -> MysqlSession:
+        made.append(MysqlSession(key, ConnectionSettings("u", "p"), token))
         assert stopped.wait(10)
         return made[0]
 
-    standing = IdleSessions(make)
+    standing = IdleSessions(make, ThreadPoolExecutor(1, "idle"))
     with mysql_stand_in(lambda _: None) as server:
         standing.keep([primary(key=server.key, reading=READ)], 7)
         await eventually(lambda: bool(made), within=10)

@@ -13,8 +13,8 @@ from services.recovery.core.commands import Command
 from services.recovery.core.model.step import StepKind, StepState, step_on
 from services.recovery.core.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
 from services.recovery.core.plan.steps import promote_step
-from services.recovery.execute.executor import MysqlExecutor
 from services.recovery.execute.fence import release_commits
+from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.steps import Work
 from services.shared.mysql.connect import ConnectionSettings
@@ -99,10 +99,11 @@ def test_fence_restores_the_wait_if_its_release_is_not_answered() -> None:
         return healthy(statement)
 
     settings = ExecutorSettings(ConnectionSettings("user", ""), StepLimits(semi_sync=timedelta(milliseconds=200)))
-    with mysql_stand_in(answer) as server, settings.session(server.key, 7) as session:
+    adapter = MysqlAdapter(settings)
+    with mysql_stand_in(answer) as server, adapter.session(server.key, 7) as session:
         fenced = primary(key=server.key)
         command = Command(step_on(fenced, StepKind.FENCE), RECOVERY, fenced)
         with pytest.raises(ServerTimeout):
-            release_commits(Work(command, session, FakeLease(7).guard(), settings), lambda: False)
+            release_commits(Work(command, session, FakeLease(7).guard(), settings, adapter), lambda: False)
         test_ended.set()
     assert SetSemiSync(source=True).sql(DEFAULT_DIALECT)[0] in server.statements

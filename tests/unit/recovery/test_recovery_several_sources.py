@@ -15,7 +15,7 @@ from services.recovery.core.model.plan import Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.plan.steps import repoint_step
 from services.recovery.core.positions import from_other_sources
-from services.recovery.execute.executor import MysqlExecutor
+from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import MariadbGtidSet, MysqlGtidSet

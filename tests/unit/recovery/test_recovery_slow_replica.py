@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.commands import Command, FreezeCommand
 from services.recovery.core.model.step import StepState
 from services.recovery.core.plan.steps import freeze_steps, promote_step
-from services.recovery.execute.executor import MysqlExecutor
+from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings
 from tests.support.mysql_stand_in import Answer, mysql_stand_in

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.recovery.execute.queries import shows_change
+from services.recovery.execute.mysql.queries import shows_change
 from services.shared.mysql.results import Row
 
 

@@ -24,9 +24,8 @@ from services.recovery.core.health.readiness import (
     startup_problem,
 )
 from services.recovery.core.plan.rebuild import is_cloned
-from services.recovery.execute.queries import lacks_replication_account, read_configuration
-from services.recovery.execute.rebuild import why_cannot_donate, why_cannot_receive
-from services.recovery.execute.session import FencedSession
+from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
+from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.steps import describe
 from services.recovery.execute.waiting import TimeLimit
@@ -192,7 +191,7 @@ class LoginChecks:
         now_s = time.monotonic()
         self._next_login_s = max(now_s, self._next_login_s + 1 / _LOGINS_PER_S)
         await asyncio.sleep(self._next_login_s - now_s)
-        session, limit = self._settings.session(server.key), TimeLimit(_TIMEOUT)
+        session, limit = MysqlAdapter(self._settings).session(server.key), TimeLimit(_TIMEOUT)
         policy = self._node.policies.policy(server.cluster_id, server.key)
         try:
             return await asyncio.get_running_loop().run_in_executor(
@@ -202,7 +201,7 @@ class LoginChecks:
             limit.end()
             session.abort()
 
-    def _log_in(self, session: FencedSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
+    def _log_in(self, session: MysqlSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
         limit.begin(session.abort)
         try:
             with session:
@@ -211,7 +210,7 @@ class LoginChecks:
                 if missing := missing_privileges(grants, _TASKS, session.dialect):
                     account = str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"])
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
-                if lacks_replication_account(session, self._settings.credentials, server):
+                if lacks_replication_account(session, server):
                     return replication_account_missing(self._node.name, server.key)
                 if (
                     policy.is_strict
@@ -222,7 +221,7 @@ class LoginChecks:
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
                 obstacle = ""
                 if is_cloned(session.dialect, policy):
-                    obstacle = why_cannot_receive(session) or why_cannot_donate(session, self._settings.credentials)
+                    obstacle = session.why_cannot_receive() or session.why_cannot_donate()
                 return _Login([ReplicationUser.of(row) for row in rows], obstacle)
         except KeyRefused:
             return key_changed(self._node.name, server.key)

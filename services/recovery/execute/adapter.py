@@ -1,0 +1,60 @@
+"""What the executor needs from outside: sessions, threads, and the export of binary logs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from datetime import timedelta
+from typing import Any, Protocol
+
+from services.recovery.execute.session import Session
+from services.recovery.execute.waiting import RetryPolicy
+from services.recovery.export.files import Export
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.runtime.exclusive_resource import Lock
+from services.shared.topology.key import InstanceKey
+
+
+class Threads(Protocol):
+    """A pool of threads, like `ThreadPoolExecutor`."""
+
+    def submit(self, call: Callable[..., Any], /, *arguments: Any) -> Future[Any]: ...
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None: ...
+
+
+class Adapter(Protocol):
+    """Real servers and threads in `mysql/`, or those of the simulator."""
+
+    def session(
+        self,
+        key: InstanceKey,
+        token: int = 0,
+        connection: ConnectionSettings | None = None,
+        retry: RetryPolicy | None = None,
+    ) -> Session:
+        """Return a session that is not open. Without a token it only reads; `connection` has other timeouts."""
+
+    def threads(self, name: str, most: int, started: int = 0) -> Threads:
+        """Return a pool in which some threads run already; further ones start on demand."""
+
+    def lock(self) -> Lock:
+        """Return a mutex for these threads."""
+
+    def wait(self, future: Future[Any], timeout_s: float | None) -> bool:
+        """Block one of these threads until a future is done, or until the timeout; return whether it is."""
+
+    async def answered_attempt(self, key: InstanceKey, within: timedelta) -> int | None:
+        """Wait until a host accepts or refuses a connection; return the number of the answered attempt, or None.
+
+        0: the first attempt was answered, so the host was reachable: its server is dead, hangs, or is healthy.
+        """
+
+    def end_statement(self, key: InstanceKey, connection_id: int) -> None:
+        """Kill the statement of a session if it still holds the lock of executors, or raise `MysqlError`."""
+
+    def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
+        """Return whether some transactions in a server's binary log change data, or raise `ExportFailed`."""
+
+    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
+        """Write the errant transactions of a server to files, or raise `ExportFailed`; `show` gets the progress."""

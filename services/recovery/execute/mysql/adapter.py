@@ -1,0 +1,123 @@
+"""Sessions, threads and the executor for real servers."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, Final
+
+from services.recovery.execute.executor import StepExecutor
+from services.recovery.execute.mysql import queries
+from services.recovery.execute.mysql.connection import SqlSession, end_statement
+from services.recovery.execute.mysql.hosts import answered_attempt
+from services.recovery.execute.settings import ExecutorSettings
+from services.recovery.execute.waiting import RetryPolicy
+from services.recovery.export.files import Export, export_to_directory
+from services.recovery.export.transactions import changes_data
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.runtime.exclusive_resource import Lock
+from services.shared.runtime.logs import TaskThreads
+from services.shared.topology.key import InstanceKey
+
+_SIDE_BUDGET: Final = timedelta(milliseconds=200)
+
+
+class MysqlSession(SqlSession):
+    """A session on a MySQL or MariaDB server."""
+
+    with_account = queries.with_account
+    read_server = queries.read_server
+    read_settings = queries.read_settings
+    read_semi_sync = queries.read_semi_sync
+    read_configuration = queries.read_configuration
+    read_details = queries.read_details
+    refusing_variables = queries.refusing_variables
+    wrote_since_start = queries.wrote_since_start
+    end_of_log = queries.end_of_log
+    changes_data = queries.changes_data
+    next_gtid = queries.next_gtid
+    disabled_events = queries.disabled_events
+    rescue_channel = queries.rescue_channel
+    wait_for_gtids = queries.wait_for_gtids
+    applier_activity = queries.applier_activity
+    rows_written = queries.rows_written
+    is_applier_idle = queries.is_applier_idle
+    waiting_appliers = queries.waiting_appliers
+    has_threads = queries.has_threads
+    has_half_transaction = queries.has_half_transaction
+    has_read_all = queries.has_read_all
+    clients = queries.clients
+    wait_cause = queries.wait_cause
+    uncommitted = queries.uncommitted
+    oldest_write = queries.oldest_write
+    row_lockers = queries.row_lockers
+    lock_holders = queries.lock_holders
+    is_locked = queries.is_locked
+    lock_keeper = queries.lock_keeper
+    waiting_writers = queries.waiting_writers
+    missing_privileges = queries.missing_privileges
+    unbound_accounts = queries.unbound_accounts
+    privileged_clients = queries.privileged_clients
+    backup_users = queries.backup_users
+    replication_account = queries.replication_account
+    stored_account = queries.stored_account
+    active_plugins = queries.active_plugins
+    why_cannot_receive = queries.why_cannot_receive
+    why_cannot_donate = queries.why_cannot_donate
+    any_table = queries.any_table
+    clone_history = queries.clone_history
+    clone_progress = queries.clone_progress
+
+
+class MysqlAdapter:
+    """The `Adapter` for real servers."""
+
+    def __init__(self, settings: ExecutorSettings) -> None:
+        self._settings = settings
+
+    def session(
+        self,
+        key: InstanceKey,
+        token: int = 0,
+        connection: ConnectionSettings | None = None,
+        retry: RetryPolicy | None = None,
+    ) -> MysqlSession:
+        settings = self._settings
+        return MysqlSession(
+            key, connection or settings.connection, token, settings.servers, retry, settings.credentials
+        )
+
+    def threads(self, name: str, most: int, started: int = 0) -> TaskThreads:
+        return TaskThreads.started(started, name, most)
+
+    def lock(self) -> Lock:
+        return threading.Lock()
+
+    def wait(self, future: Future[Any], timeout_s: float | None) -> bool:
+        return bool(wait([future], timeout_s).done)
+
+    async def answered_attempt(self, key: InstanceKey, within: timedelta) -> int | None:
+        return await answered_attempt(key, within)
+
+    def end_statement(self, key: InstanceKey, connection_id: int) -> None:
+        short = _SIDE_BUDGET
+        connection = replace(self._settings.connection, connect_timeout=short, read_timeout=short, write_timeout=short)
+        end_statement(key, connection, connection_id)
+
+    def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
+        return changes_data(key, gtid_set, self._settings.connection)
+
+    def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None]) -> Export:
+        settings = self._settings
+        connection = replace(settings.connection, connect_timeout=settings.limits.replica)
+        return export_to_directory(key, primary, connection, settings.export_dir, show)
+
+
+class MysqlExecutor(StepExecutor):
+    """The executor for real servers."""
+
+    def __init__(self, settings: ExecutorSettings) -> None:
+        super().__init__(settings, MysqlAdapter(settings))

@@ -1,0 +1,210 @@
+"""The connection of a session: how operations and the lock of executors are sent as SQL.
+
+A session shows its fencing token in its program name, as `primacy:<token>`.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.operations import EnableEvent, Operation, PersistOptions, SetSemiSync, StartReplica
+from services.recovery.execute.accounts import Credentials
+from services.recovery.execute.session import READ_TIMEOUT, LockAttempt, Session
+from services.recovery.execute.waiting import RetryPolicy
+from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
+from services.shared.mysql.dialect import MASK, Dialect, Statement
+from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlError, ServerTimeout, StatementFailed
+from services.shared.mysql.read_only import read_only_of
+from services.shared.mysql.results import Row
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.value import altered
+
+_PREFIX: Final = "primacy:"
+_TAKE: Final = "SELECT GET_LOCK('primacy', 0) AS got, IS_USED_LOCK('primacy') AS holder, CONNECTION_ID() AS mine"
+_GIVE_BACK: Final = "DO RELEASE_LOCK('primacy')"
+_LOCK_AND_READ_ONLY: Final = f"{_TAKE}, @@GLOBAL.read_only AS read_only"
+_HOLDER: Final = "SELECT IS_USED_LOCK('primacy') AS holder"
+_TAKE_WAITING: Final = "SELECT GET_LOCK('primacy', 1) AS got"
+_OTHERS: Final = (
+    "SELECT PROCESSLIST_ID AS id, ATTR_VALUE AS program FROM performance_schema.session_connect_attrs"
+    " WHERE ATTR_NAME = 'program_name' AND ATTR_VALUE LIKE 'primacy:%' AND PROCESSLIST_ID <> CONNECTION_ID()"
+)
+_ME: Final = "SELECT SUBSTRING_INDEX(USER(), '@', 1) AS me"
+_UNKNOWN_VARIABLE: Final = 1193
+
+
+def program_name(token: int) -> str:
+    """Return the program name of a session; one without a token (0) only reads, and is not killed."""
+    return f"{_PREFIX}{token}" if token else "primacy-recovery"
+
+
+def token_of(program: str) -> int | None:
+    """Return the token in a program name, or None if it is not that of an executor."""
+    digits = program.removeprefix(_PREFIX)
+    return int(digits) if program.startswith(_PREFIX) and digits.isdigit() else None
+
+
+class SqlSession(Session):
+    """A session on a real connection, without its readings."""
+
+    def __init__(
+        self,
+        key: InstanceKey,
+        settings: ConnectionSettings,
+        token: int = 0,
+        servers: Callable[[], TopologySnapshot] = TopologySnapshot,
+        retry: RetryPolicy | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        super().__init__(key, token, servers, retry)
+        self.credentials = credentials or Credentials()
+        self._settings = replace(settings, program_name=program_name(token))
+        self._connection = MysqlConnection(key, self._settings)
+
+    def _open(self, within: timedelta) -> tuple[int, Dialect]:
+        own = self._settings
+        connect, read = max(own.connect_timeout, within), max(own.read_timeout, within)
+        self._connection = MysqlConnection(self.key, replace(own, connect_timeout=connect, read_timeout=read))
+        self._require_not_aborted()  # It may have been aborted before this connection existed.
+        self._connection.open()
+        version = self._connection.server_version
+        try:
+            return self._connection.connection_id, Dialect.of_session(version)
+        except ValueError:
+            self._connection.close()
+            raise InvalidResponse(str(self.key), 0, f"unexpected server version {version!r}") from None
+
+    @property
+    def user(self) -> str:
+        return self._settings.user
+
+    @property
+    def is_open(self) -> bool:
+        return self._connection.is_open
+
+    @property
+    def has_ended(self) -> bool:
+        return self._connection.has_ended()
+
+    def _abort(self) -> None:
+        self._connection.abort()
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def query(self, *statements: str, within: timedelta = READ_TIMEOUT) -> list[Sequence[Row]]:
+        """Run reading statements in one round trip; return the rows of each. See `_reading`."""
+
+        def read(timeout: timedelta) -> list[Sequence[Row]]:
+            self._connection.set_read_timeout(timeout)
+            return self._connection.query_each(*statements)
+
+        return self._reading(read, within)
+
+    def limit_lock_waits(self, timeout: timedelta) -> None:
+        self.query(f"SET SESSION lock_wait_timeout = {timeout.total_seconds():.0f}")
+
+    def _send(
+        self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta, password: str | None = None
+    ) -> None:
+        for sql in operation.sql(self.dialect):
+            try:
+                self._change(Statement(sql, password if MASK in sql else None), guard, bound, within)
+            except StatementFailed as error:
+                if error.number != _UNKNOWN_VARIABLE or not isinstance(operation, SetSemiSync | PersistOptions):
+                    raise
+                # A new server that has loaded the older plugin has the older names.
+                older = sql.replace("_source", "_master").replace("_replica", "_slave")
+                self._change(Statement(older), guard, bound, within)
+
+    def _change(self, statement: Statement, guard: LeaseGuard, bound: timedelta, within: timedelta) -> None:
+        sql = statement.sql()
+        self._connection.set_read_timeout(within)
+        self._begin(str(statement), guard, bound)
+        try:
+            self._connection.query(sql)
+        except MysqlError as error:
+            error.problem = statement.hidden(error.problem)  # Syntax errors quote the statement.
+            raise
+        self.running = ""
+
+    def _send_unlocked(self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+        if isinstance(operation, EnableEvent) and not operation.logged:
+            log_off, _, log_on = operation.sql(self.dialect)
+            self.query(log_off)
+            try:
+                return self._send_unlocked(altered(operation, logged=True), guard, bound, within)
+            finally:
+                if self.is_open:  # Later steps use the same session.
+                    self.query(log_on)
+        (plain,) = operation.sql(self.dialect)
+        statement = self.with_account(operation) if isinstance(operation, StartReplica) else Statement(plain)
+        sql = statement.sql()
+        self._connection.set_read_timeout(within)
+        self._begin(str(statement), guard, bound)
+        self._taken = False
+        try:
+            answers = self._connection.query_each(_GIVE_BACK, sql, _TAKE)
+        except ServerTimeout:
+            return False
+        except MysqlError as error:
+            error.problem = statement.hidden(error.problem)
+            raise
+        self.running, self._taken = "", answers[-1][0]["got"] == 1
+        return True
+
+    @abstractmethod
+    def with_account(self, start: StartReplica) -> Statement:
+        """Return the statement that starts a channel, with an account if the server has stored none."""
+
+    def _leave(self, operation: Operation) -> None:
+        if not self._connection.ask(*operation.sql(self.dialect)):
+            raise ConnectionLost(str(self.key), 0, "the statement could not be sent")
+
+    def _try_lock(self, *, with_executors: bool = False) -> LockAttempt:
+        try:
+            taken, *others = self.query(_TAKE, *([_OTHERS] if with_executors and not self.dialect.mariadb else []))
+        except StatementFailed as error:  # Without performance_schema, only the holder of the lock is visible.
+            if not error.completed:
+                raise
+            taken, others = error.completed[0], []
+        executors = [(int(row["id"]), token_of(str(row["program"]))) for rows in others for row in rows]
+        holder = taken[0]["holder"]
+        return LockAttempt(taken[0]["got"] == 1, None if holder is None else int(holder), executors)
+
+    def _try_lock_and_read(self, within: timedelta) -> tuple[bool, bool]:
+        state = self.query(_LOCK_AND_READ_ONLY, within=within)[0][0]
+        return state["got"] == 1, read_only_of(state)[0] is False
+
+    def _wait_for_lock(self) -> bool:
+        return bool(self.query(_TAKE_WAITING, within=timedelta(seconds=2))[0][0]["got"] == 1)
+
+    def _release_lock(self) -> None:
+        self.query(_GIVE_BACK)
+
+    def _own_sessions(self) -> frozenset[int]:
+        account, sessions = self.query(_ME, "SHOW PROCESSLIST")  # Its table would hang on a frozen disk.
+        names = {row["me"] for row in account}
+        return frozenset(int(row["Id"]) for row in sessions if row["User"] in names)
+
+
+def end_statement(key: InstanceKey, settings: ConnectionSettings, connection_id: int) -> None:
+    """Kill a statement of this executor that a server may still execute although the connection is closed.
+
+    Only a session that holds the lock is killed: after a restart of the server, or after another executor became
+    active, the connection ID may belong to another client.
+    """
+    side = MysqlConnection(key, settings)
+    try:
+        side.open()
+        holder = side.query(_HOLDER)[0]["holder"]
+        if holder is not None and int(holder) == connection_id:
+            side.query(f"KILL QUERY {connection_id:d}")
+    finally:
+        side.close()

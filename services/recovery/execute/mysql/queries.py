@@ -1,0 +1,760 @@
+"""The readings of a `Session` as SQL; the port has their contracts. They change nothing.
+
+- The state of a server, and its semi-synchronous settings, each in one round trip.
+- The accounts that can still write to a read-only MariaDB server.
+- Whether the events between two positions of a binary log change any data. A read-only primary still writes to its
+  binary log, for example when it is rotated or flushed. Replicas that stop before and after such events have the same
+  data.
+- A replication account for a server without a channel: a former primary, or the second of two co-primaries. The order
+  is: the result of the configured query on a server of the cluster (`user, password`); the account of the settings; the
+  account that a MySQL replica has stored for its own channel, which primacy's account can read with
+  `SELECT ON mysql.slave_master_info`. MariaDB stores it in a file that no client can read.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence, Set
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.change.change_context import QuerySession, ServerDetails
+from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.operations import StartReplica, Threads
+from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.mysql.connection import SqlSession
+from services.recovery.execute.session import CLONE_PLUGIN, LOCK_WAIT_TIMEOUT, Applier, Client, CloneHistory
+from services.shared.mysql import commit_waits, privileges
+from services.shared.mysql.dialect import MASK, Statement, identifier, literal
+from services.shared.mysql.dialect import account as quoted_account
+from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
+from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.own_writes import continued_write_time, is_harmless
+from services.shared.mysql.privileges import Task, may_install_plugins
+from services.shared.mysql.process import process_of, select_process
+from services.shared.mysql.read_only import (
+    BINDS_ADMINISTRATORS,
+    LOCK_KEEPER,
+    exempting_privilege,
+    read_only_of,
+    tx_read_only_of,
+)
+from services.shared.mysql.replication_status import (
+    SELECT_APPLIERS,
+    SELECT_CONNECTIONS,
+    channels_from_rows,
+    reported_span,
+    rescue_channel_from_rows,
+    select_filters,
+    with_mysql_settings,
+    with_status_settings,
+)
+from services.shared.mysql.results import Row
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.reading import Reading
+from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings, WaitCause
+from services.shared.topology.sources import with_sources
+from services.shared.topology.value import altered
+
+_MYSQL: Final = (
+    "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged, @@GLOBAL.read_only AS read_only,"
+    " @@GLOBAL.super_read_only AS super_read_only, @@GLOBAL.server_uuid AS server_uuid,"
+    " @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version, @@GLOBAL.gtid_mode AS gtid_mode"
+)
+_MARIADB: Final = (
+    "SELECT @@GLOBAL.gtid_current_pos AS executed, '' AS purged, @@GLOBAL.read_only AS read_only,"
+    " @@GLOBAL.gtid_slave_pos AS replica_position, @@GLOBAL.gtid_binlog_state AS binlog_state,"
+    " NULL AS super_read_only, NULL AS server_uuid, @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version,"
+    " '' AS gtid_mode"
+)
+
+
+def read_server(session: SqlSession, known: Instance) -> Instance:
+    """Read a server again; values that are not read here stay as known.
+
+    Raises:
+        MysqlError: It refused, did not respond in time, or sent unexpected rows.
+    """
+    try:
+        return _read_server(session, known)
+    except (LookupError, TypeError, ValueError, ArithmeticError) as error:
+        problem = f"unexpected response: {type(error).__name__}: {error}"
+        raise InvalidResponse(str(session.key), 0, problem) from None
+
+
+def _read_server(session: SqlSession, known: Instance) -> Instance:
+    now, dialect = utc_now(), session.dialect
+    flavor, status = dialect.flavor, dialect.show_replication_status
+    variables = _MARIADB if dialect.mariadb else _MYSQL
+    variables += f", @@GLOBAL.{dialect.transaction_read_only_variable} AS tx_read_only"
+    facts, channels, process = session.query(variables, status, select_process(dialect))
+    row: Row = facts[0]
+    read_only, super_read_only = read_only_of(row)
+    state = replace(
+        known,
+        flavor=flavor,
+        server_uuid=str(row["server_uuid"] or known.server_uuid).lower(),
+        server_id=int(row["server_id"]),
+        version=str(row["version"]),
+        gtid_mode=str(row["gtid_mode"]),
+        executed_gtid_set="".join(str(row["executed"] or "").split()),
+        purged_gtid_set="".join(str(row["purged"] or "").split()),
+        read_only=read_only,
+        super_read_only=super_read_only,
+        tx_read_only=tx_read_only_of(row),
+        channels=with_status_settings(_as_known(known, channels_from_rows(channels)), channels),
+        channels_left_over=known.channels_left_over and read_only is False,
+        uptime=reported_span(int(process[0]["uptime"])) if process else None,
+        process=process_of(process),
+        mariadb_gtid_state=MariadbGtidState(str(row["replica_position"] or ""), str(row["binlog_state"] or ""))
+        if flavor is Flavor.MARIADB
+        else None,
+        reading=Reading(
+            last_attempted_check_time=now, last_checked_time=now, last_seen_time=now, last_check_valid=True
+        ),
+    )
+    state = replace(state, read_only_write_time=continued_write_time(known, state, now))
+    return with_sources(state, session.servers())
+
+
+def read_settings(session: SqlSession, instance: Instance) -> Instance:
+    """Read the channel settings of an instance that was just read.
+
+    Values that the server does not show (no performance schema, or no privilege to read it) stay as known.
+    """
+    if session.dialect.mariadb or not instance.channels:
+        return instance  # Its replication status has them.
+    try:
+        connections, appliers, filters = session.query(
+            SELECT_CONNECTIONS, SELECT_APPLIERS, select_filters(session.dialect)
+        )
+    except (PrivilegeMissing, StatementFailed):
+        return instance
+    return replace(instance, channels=with_mysql_settings(instance.channels, connections, appliers, filters))
+
+
+def _as_known(known: Instance, channels: tuple[ReplicationChannel, ...]) -> tuple[ReplicationChannel, ...]:
+    """Return channels, with the last known values for what their status does not show."""
+    before = {channel.name: channel for channel in known.channels}
+    return tuple(_filled(channel, before[channel.name]) if channel.name in before else channel for channel in channels)
+
+
+def _filled(channel: ReplicationChannel, before: ReplicationChannel) -> ReplicationChannel:
+    period = before.heartbeat_period if channel.heartbeat_period is None else channel.heartbeat_period
+    return replace(channel, heartbeat_period=period, settings=before.settings)
+
+
+_TRUE: Final = ("ON", "1")
+_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
+_STATUS: Final = "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_%'"
+
+
+def read_semi_sync(session: SqlSession, instance: Instance) -> Instance:
+    """Read the semi-synchronous settings and status of an instance; its priority stays as known.
+
+    A replica acknowledges if the setting is on and its IO thread has adopted it.
+    """
+    variables, states = session.query(_VARIABLES, _STATUS)
+    words = {_new_word(row): str(row["Value"]) for row in (*variables, *states)}
+    if not variables:
+        return replace(instance, semi_sync=SemiSync(priority=instance.semi_sync.priority))
+    timeout_ms = _number(words, "source_timeout")
+    enabled, taken_over = (_switch(words, f"replica_{name}") for name in ("enabled", "status"))
+    semi_sync = replace(
+        instance.semi_sync,
+        source_enabled=_switch(words, "source_enabled"),
+        source_status=_switch(words, "source_status"),
+        replica_status=taken_over,
+        replica_enabled=enabled and (taken_over or not instance.replicating),
+        wait_for_replica_count=1 if session.dialect.mariadb else _number(words, "source_wait_for_replica_count"),
+        timeout=None if timeout_ms is None else reported_span(timeout_ms / 1000),
+        wait_point=words.get("source_wait_point", ""),
+        waits_without_replicas=_switch(words, "source_wait_no_replica"),
+        clients=_number(words, "source_clients"),
+    )
+    return replace(instance, semi_sync=semi_sync)
+
+
+_PERSISTED: Final = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"
+_AS_STARTED: Final = (
+    "SELECT VARIABLE_NAME AS name, IF(GLOBAL_VALUE_ORIGIN = 'SQL', NULL, GLOBAL_VALUE) AS value"
+    " FROM information_schema.SYSTEM_VARIABLES"
+)
+"""MariaDB shows the value that it started with only until a statement changes it."""
+_OF_DURABILITY: Final = " WHERE LOWER(VARIABLE_NAME) REGEXP '^rpl_semi_sync_|read_only$|_net_timeout$'"
+
+
+def read_configuration(session: SqlSession, instance: Instance) -> Instance:
+    """Read the settings of the channels and of semi-sync, and the startup options, of a server that was just read."""
+    dialect, settings = session.dialect, instance.settings or ServerSettings()
+    with suppress(PrivilegeMissing, StatementFailed):  # MySQL 5.7 has no table of startup options.
+        for row in session.query(f"SELECT @@GLOBAL.{dialect.net_timeout_variable} AS seconds")[0]:
+            settings = replace(settings, replica_net_timeout=reported_span(int(row["seconds"])))
+        rows = session.query((_AS_STARTED if dialect.mariadb else _PERSISTED) + _OF_DURABILITY)[0]
+        options = (f"{str(row['name']).lower()}={row['value']}" for row in rows if row["value"] is not None)
+        settings = replace(settings, startup_options=tuple(options))
+    return read_semi_sync(session, read_settings(session, replace(instance, settings=settings)))
+
+
+def _new_word(row: Row) -> str:
+    name = str(row["Variable_name"]).lower().removeprefix("rpl_semi_sync_")
+    return name.replace("master_", "source_").replace("slave", "replica")
+
+
+def _switch(words: Mapping[str, str], name: str) -> bool | None:
+    return words[name] in _TRUE if name in words else None
+
+
+def _number(words: Mapping[str, str], name: str) -> int | None:
+    return int(words[name]) if name in words else None
+
+
+_MYSQL_APPLIERS: Final = (
+    "SELECT PROCESSLIST_ID AS id, PROCESSLIST_STATE AS state FROM performance_schema.threads"
+    " WHERE NAME REGEXP '^thread/sql/(replica|slave)_(sql|worker)$'"
+)
+_MARIADB_APPLIERS: Final = (
+    "SELECT ID AS id, STATE AS state FROM information_schema.processlist WHERE COMMAND IN ('Slave_SQL', 'Slave_worker')"
+)
+_ROW_LOCK_WAITS: Final = (
+    "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
+)
+_NOT_EXECUTING: Final = re.compile(r"waiting|relay log", re.IGNORECASE)
+"""Thread states of an applier that waits for a lock, for disk space or for events. That of a row lock is not shown."""
+
+
+def applier_activity(session: SqlSession) -> str:
+    """Return the state of an applier thread that executes, such as `altering table`; empty if none is known to."""
+    try:
+        appliers, waits = session.query(
+            _MARIADB_APPLIERS if session.dialect.mariadb else _MYSQL_APPLIERS, _ROW_LOCK_WAITS
+        )
+    except (PrivilegeMissing, StatementFailed):
+        return ""
+    blocked = {row["id"] for row in waits}
+    states = (str(row["state"]) for row in appliers if row["state"] and row["id"] not in blocked)
+    return next((state for state in states if not _NOT_EXECUTING.search(state)), "")
+
+
+_BINDS_ALL: Final = f"SELECT @@GLOBAL.tx_read_only OR @@GLOBAL.read_only = {literal(BINDS_ADMINISTRATORS)} AS all_bound"
+_ACCOUNTS: Final = (
+    "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges WHERE PRIVILEGE_TYPE = {privilege}"
+    " AND GRANTEE <> CONCAT('''', REPLACE(CURRENT_USER(), '@', '''@'''), '''') ORDER BY GRANTEE"
+)
+_PRIVILEGED_CLIENTS: Final = (
+    "SELECT DISTINCT CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM information_schema.processlist"
+    " WHERE user NOT IN ('root', SUBSTRING_INDEX(USER(), '@', 1)) AND command NOT LIKE 'Binlog Dump%'"
+    " AND QUOTE(user) IN (SELECT SUBSTRING_INDEX(GRANTEE, '@', 1) FROM information_schema.user_privileges"
+    " WHERE PRIVILEGE_TYPE = {privilege})"
+)
+_NAMED: Final = 5
+
+
+def unbound_accounts(session: SqlSession) -> str | None:
+    """Return the accounts that can still write to a read-only MariaDB server; empty: no account has the privilege.
+
+    None: the server is read-only for every account, whatever its privileges.
+    """
+    if session.query(_BINDS_ALL)[0][0]["all_bound"]:
+        return None
+    privilege = exempting_privilege(session.dialect)
+    accounts = [str(row["account"]) for row in session.query(_ACCOUNTS.format(privilege=literal(privilege)))[0]]
+    if not accounts:
+        return ""
+    named = ", ".join(accounts[:_NAMED]) + (f" and {len(accounts) - _NAMED} more" if len(accounts) > _NAMED else "")
+    return f"{named} may still write ({privilege}): primacy's account needs SUPER to prevent it"
+
+
+def lock_keeper(session: SqlSession) -> int | None:
+    """Return the connection ID of the session of `KeepReadLock`; None: there is none."""
+    keeper = session.query(f"SELECT {LOCK_KEEPER} AS id")[0][0]["id"]
+    return None if keeper is None else int(keeper)
+
+
+def privileged_clients(session: SqlSession) -> set[str]:
+    """Return the connected clients whose accounts MariaDB's `read_only` does not bind, except root and primacy."""
+    select = _PRIVILEGED_CLIENTS.format(privilege=literal(exempting_privilege(session.dialect)))
+    return {str(row["client"]) for row in session.query(select)[0]}
+
+
+_MOST_EVENTS: Final = 1000
+"""More events than this mean that the server was writable, or would take too long to check."""
+_ENDS: Final = ("Rotate", "Stop")
+"""The last event of a closed log."""
+_BEGIN: Final = 4
+"""Offset of the first event."""
+
+
+def end_of_log(session: SqlSession) -> BinlogPosition | None:
+    rows = session.query(session.dialect.show_binary_log_status)[0]
+    return BinlogPosition(str(rows[0]["File"]), int(rows[0]["Position"])) if rows else None
+
+
+def changes_data(session: SqlSession, since: BinlogPosition, until: BinlogPosition) -> bool:
+    """Return whether a server may have changed data between two positions; unreadable events count as changes."""
+    if since == until:
+        return False
+    if not until.follows(since):
+        return True  # The log was reset.
+    try:
+        files = [str(row["Log_name"]) for row in session.query("SHOW BINARY LOGS")[0]]
+        if since.file not in files or until.file not in files:
+            return True
+        *closed, last = files[files.index(since.file) : files.index(until.file) + 1]
+        return any(shows_change(_events(session, file, since)) for file in closed) or shows_change(
+            _events(session, last, since), until.position
+        )
+    except MysqlError:
+        return True
+
+
+def _events(session: SqlSession, file: str, since: BinlogPosition) -> Sequence[Row]:
+    begin = f" FROM {since.position:d}" if file == since.file else ""
+    return session.query(f"SHOW BINLOG EVENTS IN {literal(file)}{begin} LIMIT {_MOST_EVENTS}")[0]
+
+
+def shows_change(events: Sequence[Row], upto: int | None = None) -> bool:
+    """Return whether events of one log may have changed data; missing events count as changes.
+
+    Args:
+        events: Rows of `SHOW BINLOG EVENTS`.
+        upto: Offset at which the check ends; None: the end of a closed log.
+    """
+    affected = [row for row in events if upto is None or int(row["Pos"]) < upto]
+    if len(affected) >= _MOST_EVENTS or not all(is_harmless(row) for row in affected):
+        return True
+    if upto is None:
+        return not affected or affected[-1]["Event_type"] not in _ENDS
+    return (int(affected[-1]["End_log_pos"]) if affected else _BEGIN) < upto
+
+
+_STORED: Final = (
+    "SELECT User_name AS user, User_password AS password FROM mysql.slave_master_info WHERE Channel_name = "
+)
+_NOT_STORED: Final = "SELECT Channel_name AS channel FROM mysql.slave_master_info WHERE User_name = ''"
+"""Channels started with `START REPLICA USER=… PASSWORD=…`, which keeps the account in memory only."""
+_OPERATORS_SESSION: Final = "SET SESSION sql_mode = @@GLOBAL.sql_mode"
+_OUR_SESSION: Final = "SET SESSION sql_mode = ''"
+
+
+def replication_account(session: SqlSession, channel: str) -> ReplicationAccount | None:
+    credentials = session.credentials
+    if credentials.query:
+        account = _first(session, _OPERATORS_SESSION, credentials.query.rstrip("; \n"), _OUR_SESSION)
+        if account is not None:
+            return account
+    return credentials.account or stored_account(session, channel)
+
+
+def stored_account(session: SqlSession, channel: str) -> ReplicationAccount | None:
+    if session.dialect.mariadb:
+        return None
+    return _first(session, _STORED + literal(channel))
+
+
+def lacks_replication_account(session: SqlSession, replica: Instance) -> bool:
+    """Return whether a replica could not connect to a source again once its IO thread has stopped."""
+    in_use = {channel.name for channel in replica.channels_in_use if channel.names_source}
+    if session.dialect.mariadb or not in_use:
+        return False
+    not_stored = in_use.intersection(str(row["channel"]) for row in session.query(_NOT_STORED)[0])
+    return any(replication_account(session, channel) is None for channel in not_stored)
+
+
+def with_account(session: SqlSession, start: StartReplica) -> Statement:
+    """Return a statement that starts a MySQL channel, with an account if the server has stored none.
+
+    Without one the IO thread stops with error 13117: an account given by `START REPLICA USER=… PASSWORD=…` is lost when
+    that thread stops. On a server with several channels, nothing is added unless the statement names one.
+    """
+    (plain,) = start.sql(session.dialect)
+    if session.dialect.mariadb or Threads.IO not in start.threads:  # MariaDB always stores the account.
+        return Statement(plain)
+    try:
+        channels = [str(row["channel"]) for row in session.query(_NOT_STORED)[0]]
+    except (PrivilegeMissing, StatementFailed):
+        return Statement(plain)
+    affected = [channel for channel in channels if start.channel in (None, channel)]
+    account = replication_account(session, affected[0]) if len(affected) == 1 else None
+    if account is None:
+        return Statement(plain)
+    (unnamed,) = altered(start, channel=None).sql(session.dialect)
+    login = f"USER = {literal(account.user)} PASSWORD = {MASK}"
+    return Statement(f"{unnamed} {login} FOR CHANNEL {literal(affected[0])}", account.password)
+
+
+def _first(session: SqlSession, *queries: str) -> ReplicationAccount | None:
+    """Return the account in the first row of a query; None if it is refused or returns no account."""
+    try:
+        rows = [row for result in session.query(*queries) for row in result]
+    except (PrivilegeMissing, StatementFailed):
+        return None
+    return _account(rows[0]) if rows else None
+
+
+def _account(row: Row) -> ReplicationAccount | None:
+    values = [str(value) for value in row.values() if value is not None]
+    return ReplicationAccount(values[0], values[1]) if len(values) >= 2 and values[0] else None
+
+
+_KEPT_USERS: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
+_SESSIONS: Final = (
+    "SELECT ID AS id, USER AS user, COMMAND AS command, STATE AS state,"
+    " SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me, CONNECTION_ID() AS mine FROM "
+)
+_QUEUED: Final = "Waiting for global read lock"
+_LOCKING: Final = (_QUEUED, "Waiting for table flush", "Waiting for commit lock")
+_UNCOMMITTED: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_modified > 0"
+_BINLOG_CACHES: Final = "SHOW GLOBAL STATUS LIKE 'Binlog%cache_use'"
+_CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
+_LOCK_HOLDERS: Final = (
+    "SELECT DISTINCT threads.PROCESSLIST_ID AS id FROM performance_schema.metadata_locks AS locks"
+    " JOIN performance_schema.threads AS threads ON threads.THREAD_ID = locks.OWNER_THREAD_ID"
+    " WHERE locks.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') AND locks.LOCK_TYPE = 'SHARED'"
+    " AND threads.PROCESSLIST_ID <> CONNECTION_ID()"
+)
+_TABLE_LOCKERS: Final = (
+    "SELECT DISTINCT threads.PROCESSLIST_ID AS id FROM performance_schema.table_handles AS handles"
+    " JOIN performance_schema.threads AS threads ON threads.THREAD_ID = handles.OWNER_THREAD_ID"
+    " LEFT JOIN performance_schema.events_statements_current AS statements"
+    " ON statements.THREAD_ID = threads.THREAD_ID AND statements.NESTING_EVENT_LEVEL = 0"
+    " WHERE handles.EXTERNAL_LOCK IS NOT NULL AND threads.NAME NOT REGEXP '^thread/sql/(replica|slave)_'"
+    " AND (threads.PROCESSLIST_COMMAND = 'Sleep' OR statements.EVENT_ID > handles.OWNER_EVENT_ID)"
+)
+"""Sessions with a table that an earlier statement has locked. The metadata lock of mysqldump's `LOCK TABLES … READ
+LOCAL` is that of any query."""
+_ROW_LOCKERS: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_locked > 0"
+_MAY_LOCK: Final = (
+    "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"
+    " WHERE PRIVILEGE_TYPE IN ('RELOAD', 'SUPER')"
+)
+"""Both `FLUSH TABLES WITH READ LOCK` and `BACKUP STAGE` need RELOAD: backup accounts have it, applications do not."""
+_LOCK_PROBE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {table} LIMIT 0 FOR UPDATE"
+"""MariaDB does not show which session holds a lock. This fails under `FLUSH TABLES WITH READ LOCK`, under a lock on
+the table and, if the table is not transactional, under `BACKUP STAGE BLOCK_COMMIT`."""
+_NOT_TRANSACTIONAL: Final = "mysql.help_topic"
+_MOST_TABLES: Final = 100
+"""A dump locks all tables of a database, so a part of those in use shows it."""
+_EVENTS: Final = (
+    "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer FROM information_schema.EVENTS"
+    " WHERE STATUS <> 'ENABLED'"
+)
+_WAITING: Final = (
+    "SELECT DISTINCT CONCAT(user, '@', SUBSTRING_INDEX(host, ':', 1)) AS client FROM information_schema.processlist"
+    " WHERE state IN ('Waiting for backup lock', 'Waiting for global read lock')"
+    " AND command <> 'Killed' AND user NOT IN ('system user', SUBSTRING_INDEX(USER(), '@', 1)) ORDER BY client"
+)
+_WRITING: Final = (
+    "SELECT trx_mysql_thread_id AS id, COALESCE(TIMESTAMPDIFF(SECOND,"
+    " CONVERT_TZ(trx_started, 'SYSTEM', @@SESSION.time_zone), NOW()), 0) AS age_s"
+    " FROM information_schema.innodb_trx WHERE trx_rows_modified > 0 AND trx_mysql_thread_id > 0"
+    " ORDER BY trx_started LIMIT 1"
+)
+"""The oldest transaction with changes; those of replication threads run only on replicas, and are short."""
+_IDLE: Final = (
+    "SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator c"
+    " WHERE c.SERVICE_STATE = 'ON' AND c.PROCESSING_TRANSACTION = '' AND c.CHANNEL_NAME = {channel}"
+    " AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker w"
+    " WHERE w.CHANNEL_NAME = c.CHANNEL_NAME AND w.APPLYING_TRANSACTION <> '')"
+)
+_WAITING_APPLIERS: Final = (
+    "SELECT c.CHANNEL_NAME AS channel, t.PROCESSLIST_ID AS id, a.LAST_PROCESSED_TRANSACTION = '' AS alone,"
+    " EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker w"
+    " WHERE w.CHANNEL_NAME = c.CHANNEL_NAME AND w.APPLYING_TRANSACTION <> ''"
+    " AND w.APPLYING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP <> c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP)"
+    " AS busy"
+    " FROM performance_schema.replication_connection_status c"
+    " JOIN performance_schema.replication_applier_status_by_coordinator a USING (CHANNEL_NAME)"
+    " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
+    " WHERE c.SERVICE_STATE = 'OFF' AND c.QUEUEING_TRANSACTION <> ''"
+    " AND a.PROCESSING_TRANSACTION = c.QUEUEING_TRANSACTION"
+    " AND a.PROCESSING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
+    " AND c.LAST_QUEUED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP <> c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
+)
+"""MySQL: coordinators of appliers that wait for the rest of a transaction.
+
+Without GTID all transactions have the name `ANONYMOUS`, and are distinguished by their commit time on the source. Two
+consecutive ones may have the same microsecond; these are not taken for a half transaction. `alone`: the applier has
+found nothing else since its start. `busy`: a worker is still applying an earlier transaction.
+
+"""
+_COORDINATORS: Final = (
+    "SELECT a.CHANNEL_NAME AS channel, t.PROCESSLIST_ID AS id"
+    " FROM performance_schema.replication_applier_status_by_coordinator a"
+    " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
+)
+"""MySQL 5.7 does not show what an applier waits for. Only parallel appliers block a stop, and have a coordinator."""
+_LEFT: Final = "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_ID IN ({appliers})"
+_HALVES: Final = "SELECT 1 FROM performance_schema.replication_connection_status WHERE QUEUEING_TRANSACTION <> ''"
+_APPLIES_SERIALLY: Final = "SELECT @@GLOBAL.slave_parallel_threads = 0 AS serially"
+_HAS_READ_ALL: Final = "Slave has read all relay log"
+"""MariaDB has no state number for this. An applier without workers has then applied everything it read."""
+_SESSION: Final = (
+    "SELECT ID, USER, COMMAND, USER = SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS OURS"
+    " FROM information_schema.processlist WHERE ID = "
+)
+_FAILED: Final = (
+    "SELECT {column} AS gtid FROM performance_schema.replication_applier_status_by_worker"
+    " WHERE LAST_ERROR_NUMBER <> 0 AND CHANNEL_NAME = {channel}"
+)
+_GTIDS: Final = (
+    "SELECT @@GLOBAL.gtid_mode AS mode, @@server_uuid AS uuid, @@GLOBAL.gtid_owned AS owned,"
+    " @@GLOBAL.gtid_executed AS executed"
+)
+"""A GTID is first owned and then executed, so this order misses none."""
+_PLUGINS: Final = "SELECT PLUGIN_NAME AS name FROM information_schema.plugins WHERE PLUGIN_STATUS = 'ACTIVE'"
+_ANY_TABLE: Final = (
+    "SELECT CONCAT(table_schema, '.', table_name) AS name FROM information_schema.tables"
+    " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1"
+)
+_PROGRESS: Final = "SELECT SUM(DATA) AS copied, SUM(ESTIMATE) AS total FROM performance_schema.clone_progress"
+_COMPLETED: Final = "SELECT BEGIN_TIME FROM performance_schema.clone_status WHERE STATE = 'Completed'"
+_DROPPED: Final = (
+    "SELECT BEGIN_TIME FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE <> 'Not Started'"
+)
+_RECORDS_STAGES: Final = "SELECT 1 AS enabled FROM DUAL WHERE @@performance_schema"
+_MAY_DONATE: Final = "SELECT 1 AS granted FROM mysql.global_grants WHERE USER = {} AND PRIV = 'BACKUP_ADMIN'"
+_HAS_ROLE: Final = "SELECT 1 AS granted FROM mysql.role_edges WHERE TO_USER = {}"
+"""An account with a role is assumed to have the privilege."""
+
+
+def wrote_since_start(session: SqlSession) -> bool | None:
+    """Return whether the server has written transactions of its own since its start; None = not reported.
+
+    Every transaction of a client uses one of two caches before it is written, and both are counted.
+    """
+    counted = session.query(_BINLOG_CACHES)[0]
+    counts = [int(row["Value"]) for row in counted if row["Variable_name"].lower() in _CACHE_COUNTERS]
+    return any(counts) if len(counts) == len(_CACHE_COUNTERS) else None
+
+
+def refusing_variables(session: SqlSession) -> list[str]:
+    """Return the variables that are on and refuse the writes of applications."""
+    names = ["read_only", session.dialect.transaction_read_only_variable, "innodb_read_only"]
+    names += [] if session.dialect.mariadb else ["offline_mode"]
+    row = session.query(f"SELECT {', '.join(f'@@GLOBAL.{name} AS {name}' for name in names)}")[0][0]
+    return [name for name in names if str(row[name]) not in ("0", "OFF")]
+
+
+def is_locked(session: SqlSession, *, tables: bool = False) -> bool:
+    if not session.dialect.mariadb:
+        return bool(lock_holders(session, tables=tables))
+    probed = [_NOT_TRANSACTIONAL]
+    for row in session.query("SHOW OPEN TABLES WHERE In_use > 0")[0] if tables else ():
+        with suppress(ValueError):
+            probed.append(f"{identifier(str(row['Database']))}.{identifier(str(row['Table']))}")
+    try:
+        session.query(*(_LOCK_PROBE.format(table=table) for table in probed[:_MOST_TABLES]))
+    except (PrivilegeMissing, StatementFailed) as error:
+        return error.number == LOCK_WAIT_TIMEOUT
+    return False
+
+
+def lock_holders(session: SqlSession, *, tables: bool = False) -> list[int]:
+    """Return the sessions of a MySQL server that hold a lock or wait for it, which blocks writes too."""
+    try:
+        results = session.query(_LOCK_HOLDERS, *([_TABLE_LOCKERS] if tables else []))
+        return [int(row["id"]) for rows in results for row in rows]
+    except (PrivilegeMissing, StatementFailed):  # MySQL 5.7 may not have this table.
+        return []
+
+
+def has_read_all(session: SqlSession, channel: str) -> bool:
+    (serially,), channels = session.query(_APPLIES_SERIALLY, "SHOW ALL SLAVES STATUS")
+    (state,) = (str(row["Slave_SQL_Running_State"]) for row in channels if row["Connection_name"] == channel)
+    return bool(serially["serially"]) and state.startswith(_HAS_READ_ALL)
+
+
+def read_details(session: SqlSession, request: ChangeRequest, instance: Instance) -> ServerDetails:
+    """Return what only the planner of this kind of change needs."""
+    names = [request.channel, *(channel.name for channel in instance.channels), ""]
+    channel = next(name for name in names if name is not None)
+    match request.kind:
+        case ChangeKind.PURGE_BINARY_LOGS:
+            rows = session.query("SHOW BINARY LOGS")[0]
+            return ServerDetails(binary_logs=tuple(str(row["Log_name"]) for row in rows))
+        case ChangeKind.KILL_QUERY:
+            return ServerDetails(session=_session(session.query(f"{_SESSION}{request.connection_id:d}")[0]))
+        case ChangeKind.SKIP_TRANSACTION:
+            return ServerDetails(failed_transaction=_failed_transaction(session, channel))
+        case ChangeKind.MAKE_CO_PRIMARY:
+            account = replication_account(session, channel)
+            return ServerDetails(replication_user=account.user if account is not None else "")
+        case _:
+            return ServerDetails()
+
+
+def _session(rows: Sequence[Row]) -> QuerySession | None:
+    if not rows:
+        return None
+    row = rows[0]
+    return QuerySession(int(row["ID"]), str(row["USER"]), str(row["COMMAND"]), ours=bool(row["OURS"]))
+
+
+def _failed_transaction(session: SqlSession, channel: str) -> str:
+    dialect = session.dialect
+    if dialect.mariadb:  # Its table has no such column.
+        return ""
+    column = "APPLYING_TRANSACTION" if dialect.names_transactions else "LAST_SEEN_TRANSACTION"
+    try:
+        rows = session.query(_FAILED.format(column=column, channel=literal(channel)))[0]
+    except (PrivilegeMissing, StatementFailed):
+        return ""
+    return str(rows[0]["gtid"]) if rows else ""
+
+
+def why_cannot_receive(session: SqlSession, plugins: Set[str] = CLONE_PLUGIN) -> str:
+    """Return the privileges that are missing to make a MySQL server a clone, with the remedy; empty if none are."""
+    grants = _grants(session)
+    if missing := privileges.missing_privileges(grants, [Task.CLONE], session.dialect):
+        return _lacks(session, ", ".join(missing))
+    return _why_no_plugins(session, grants, plugins)
+
+
+def why_cannot_donate(session: SqlSession) -> str:
+    """Return the privileges that are missing to clone from a MySQL server, with the remedy; empty if none are.
+
+    The recipient logs in from its own host, so any account with the right name counts.
+    """
+    grants, credentials = _grants(session), session.credentials
+    if credentials.cloning is not None:
+        user = literal(credentials.cloning.user)
+        if not any(session.query(_MAY_DONATE.format(user), _HAS_ROLE.format(user))):
+            return f"account {credentials.cloning.user} lacks BACKUP_ADMIN on {session.key}: create it, and grant that"
+    elif "BACKUP_ADMIN" in privileges.missing_privileges(grants, [Task.CLONE], session.dialect):
+        return _lacks(session, "BACKUP_ADMIN")
+    return _why_no_plugins(session, grants, CLONE_PLUGIN)
+
+
+def _why_no_plugins(session: SqlSession, grants: Sequence[str], plugins: Set[str]) -> str:
+    if may_install_plugins(grants) or plugins <= active_plugins(session):
+        return ""
+    return _lacks(session, "INSERT", table="mysql.plugin")
+
+
+def _grants(session: SqlSession) -> list[str]:
+    return [str(grant) for row in session.query("SHOW GRANTS")[0] for grant in row.values()]
+
+
+def _lacks(session: SqlSession, names: str, table: str = "") -> str:
+    grantee = quoted_account(str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"]))
+    missing = f"{names} on {table}" if table else names
+    return f"recovery's account lacks {missing} on {session.key}: run `GRANT {names} ON {table or '*.*'} TO {grantee}`"
+
+
+def active_plugins(session: SqlSession) -> set[str]:
+    return {str(row["name"]) for row in session.query(_PLUGINS)[0]}
+
+
+def clients(session: SqlSession, *, stalled: bool = False) -> list[Client]:
+    if stalled:  # The table may need a temporary file.
+        own = {"me": session.user, "mine": session.connection_id}
+        rows: Sequence[Row] = [
+            {name.lower(): value for name, value in row.items()} | own for row in session.query("SHOW PROCESSLIST")[0]
+        ]
+    else:
+        rows = session.query(f"{_SESSIONS}{session.dialect.processlist}")[0]
+    return [_client(row) for row in rows if row["id"] != row["mine"]]
+
+
+def _client(row: Row) -> Client:
+    is_kept = row["user"] in (*_KEPT_USERS, row["me"]) or str(row["command"]).startswith(("Binlog Dump", "Daemon"))
+    return Client(
+        int(row["id"]),
+        str(row["user"]),
+        is_application=not is_kept,
+        is_own=row["user"] == row["me"],
+        is_idle=row["command"] == "Sleep",
+        is_queued=row["state"] == _QUEUED,
+        awaits_lock=row["state"] in (*_LOCKING, commit_waits.BACKUP_LOCK),
+    )
+
+
+def wait_cause(session: SqlSession) -> WaitCause | None:
+    return commit_waits.wait_cause(session.query(commit_waits.select_sessions(session.dialect))[0], log_locked=True)
+
+
+def uncommitted(session: SqlSession) -> set[int]:
+    return {int(row["id"]) for row in session.query(_UNCOMMITTED)[0]}
+
+
+def oldest_write(session: SqlSession) -> tuple[int, timedelta] | None:
+    rows = session.query(_WRITING)[0]
+    return (int(rows[0]["id"]), timedelta(seconds=int(rows[0]["age_s"]))) if rows else None
+
+
+def row_lockers(session: SqlSession) -> set[int]:
+    return {int(row["id"]) for row in session.query(_ROW_LOCKERS)[0]}
+
+
+def waiting_writers(session: SqlSession) -> tuple[str, ...]:
+    return tuple(str(row["client"]) for row in session.query(_WAITING)[0])
+
+
+def backup_users(session: SqlSession) -> set[str]:
+    return {str(row["account"]).split("'")[1] for row in session.query(_MAY_LOCK)[0]}
+
+
+def missing_privileges(session: SqlSession) -> tuple[str, ...]:
+    return privileges.missing_privileges(_grants(session), [Task.RECOVER], session.dialect)
+
+
+def disabled_events(session: SqlSession) -> set[tuple[str, str, str]]:
+    return {(str(row["db"]), str(row["name"]), str(row["definer"])) for row in session.query(_EVENTS)[0]}
+
+
+def next_gtid(session: SqlSession) -> str | None:
+    (row,) = session.query(_GTIDS)[0]
+    if row["mode"] != "ON":
+        return None
+    owned = re.sub(r"#\d+", "", str(row["owned"]))  # Without the IDs of the owning threads.
+    return (MysqlGtidSet.parse(owned) | MysqlGtidSet.parse(str(row["executed"]))).next_gtid(str(row["uuid"]))
+
+
+def rescue_channel(session: SqlSession) -> ReplicationChannel | None:
+    return rescue_channel_from_rows(session.query(session.dialect.show_replication_status)[0])
+
+
+def wait_for_gtids(session: SqlSession, gtid_set: str, within: timedelta) -> bool:
+    wait = session.dialect.wait_for_gtids(gtid_set, within)
+    return bool(session.query(wait.sql(), within=timedelta(seconds=3))[0][0]["done"] == 0)
+
+
+def rows_written(session: SqlSession) -> tuple[str, ...]:
+    return tuple(str(row["Value"]) for row in session.query(session.dialect.show_rows_written)[0])
+
+
+def is_applier_idle(session: SqlSession, channel: str) -> bool:
+    return bool(session.query(_IDLE.format(channel=literal(channel)))[0])
+
+
+def waiting_appliers(session: SqlSession) -> list[Applier]:
+    rows = session.query(_WAITING_APPLIERS if session.dialect.names_transactions else _COORDINATORS)[0]
+    return [Applier(int(row["id"]), str(row["channel"]), bool(row.get("alone")), bool(row.get("busy"))) for row in rows]
+
+
+def has_threads(session: SqlSession, connection_ids: Collection[int]) -> bool:
+    return bool(session.query(_LEFT.format(appliers=", ".join(map(str, connection_ids))))[0])
+
+
+def has_half_transaction(session: SqlSession) -> bool:
+    return bool(session.query(_HALVES)[0])
+
+
+def any_table(session: SqlSession, within: timedelta) -> str:
+    return next((str(row["name"]) for row in session.query(_ANY_TABLE, within=within)[0]), "")
+
+
+def clone_history(session: SqlSession) -> CloneHistory:
+    completed, recording, dropped = session.query(_COMPLETED, _RECORDS_STAGES, _DROPPED)
+    drops = {row["BEGIN_TIME"] for row in dropped} if recording else None
+    return CloneHistory({row["BEGIN_TIME"] for row in completed}, drops)
+
+
+def clone_progress(session: SqlSession) -> tuple[int, int]:
+    (row,) = session.query(_PROGRESS)[0]
+    return int(row["copied"] or 0), int(row["total"] or 0)

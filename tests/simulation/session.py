@@ -1,0 +1,467 @@
+"""Recovery's session port on the model: what each reading shows, and how an operation reaches a server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Set
+from contextvars import ContextVar
+from dataclasses import replace
+from datetime import timedelta
+from functools import lru_cache, partial
+from typing import Final, TypeVar
+
+from services.discovery.core.observe import observe
+from services.recovery.core import operations as op
+from services.recovery.core.change.change_context import ServerDetails
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.change import ChangeRequest
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.execute import session as port
+from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.waiting import RetryPolicy
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
+from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.own_writes import continued_write_time
+from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import Reading
+from services.shared.topology.server import ServerSettings, WaitCause
+from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.sources import with_sources
+from services.shared.topology.value import altered
+from tests.simulation.copies import Witness, copy_data
+from tests.simulation.model import rows, statements
+from tests.simulation.model.server import Server
+from tests.simulation.model.session import Account, Lock, Session, connect
+from tests.simulation.processes import Process
+from tests.simulation.threads import block_on
+
+T = TypeVar("T")
+
+RECOVERY: Final = ContextVar[Recovery | None]("recovery", default=None)
+"""The recovery for which the running thread works; None for a lock-out."""
+
+_CLONE_FAILED: Final = 3862
+_RESULTS: Final = ("dynamic", "static", "process", "replication", "connections", "filters", "status")
+_FIELDS: Final = (
+    "flavor",
+    "server_id",
+    "version",
+    "gtid_mode",
+    "executed_gtid_set",
+    "purged_gtid_set",
+    "read_only",
+    "super_read_only",
+    "tx_read_only",
+    "uptime",
+    "process",
+    "mariadb_gtid_state",
+    "channels",
+)
+"""What `read_server` reads."""
+
+
+class ModelSession(port.Session):
+    """A session of one process. Each method takes one round trip, and blocks its thread meanwhile."""
+
+    def __init__(
+        self,
+        process: Process,
+        witness: Witness,
+        key: InstanceKey,
+        token: int,
+        connect_timeout: timedelta,
+        servers: Callable[[], TopologySnapshot],
+        retry: RetryPolicy | None,
+    ) -> None:
+        super().__init__(key, token, servers, retry)
+        self._process = process
+        self._world = process.world
+        self._witness = witness
+        self._connect_timeout = connect_timeout
+        self._link: Session | None = None
+        self._waiter: asyncio.Task[object] | None = None
+
+    # The connection.
+
+    def _block_on(self, start: Callable[[], Awaitable[T]]) -> T:
+        waiter = self._waiter = asyncio.current_task()
+        assert waiter is not None
+        try:
+            return block_on(self._process, start)
+        except asyncio.CancelledError:
+            if self._waiter is waiter or not self._process.is_alive:
+                raise
+            waiter.uncancel()  # By `_abort`.
+            raise ConnectionLost(str(self.key), 0, "the connection was aborted") from None
+        except (ConnectionLost, ServerTimeout):
+            self.close()
+            raise
+        finally:
+            self._waiter = None
+
+    def _open(self, within: timedelta) -> tuple[int, Dialect]:
+        self.close()
+        self._require_not_aborted()
+        timeout_s = max(self._connect_timeout, within).total_seconds()
+        link = self._block_on(partial(connect, self._world, self._process.host, self.key, Account.PRIMACY, timeout_s))
+        self._link, link.token = link, self.token
+        return link.id, link.server.release.dialect
+
+    @property
+    def _session(self) -> Session:
+        if self._link is None:
+            raise ConnectionLost(str(self.key), 0, "the connection is closed")
+        return self._link
+
+    @property
+    def is_open(self) -> bool:
+        return self._link is not None
+
+    @property
+    def has_ended(self) -> bool:
+        link = self._link
+        return link is None or (not link.is_open and self._world.is_open(link.client, link.server.host))
+
+    def _abort(self) -> None:
+        self.close()
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None:
+            waiter.cancel()
+
+    def close(self) -> None:
+        link, self._link = self._link, None
+        if link is not None:
+            link.close()
+
+    def _look(self, at: Callable[[Server], T], within: timedelta = port.READ_TIMEOUT) -> T:
+        def read(timeout: timedelta) -> T:
+            link = self._session
+            return self._block_on(partial(link.read, partial(at, link.server), timeout.total_seconds()))
+
+        return self._reading(read, within)
+
+    def _await(self, condition: Callable[[Server], object], within: timedelta) -> bool:
+        """Let the server wait for a condition; return whether it holds."""
+
+        def read(timeout: timedelta) -> bool:
+            link = self._session
+            wait = partial(self._world.until, partial(condition, link.server), within.total_seconds())
+            return self._block_on(partial(link.execute, wait, timeout.total_seconds()))
+
+        return self._reading(read, within + port.READ_TIMEOUT)
+
+    def limit_lock_waits(self, timeout: timedelta) -> None:
+        self._look(lambda _: None)
+        self._session.lock_timeout_s = timeout.total_seconds()
+
+    # Operations.
+
+    async def _apply(self, link: Session, operation: op.Operation, recovery: Recovery | None) -> None:
+        if link.is_killed:
+            raise link.lost()
+        self._witness.before_operation(link, operation, recovery)
+        if not isinstance(operation, op.Clone):
+            await statements.apply(link, operation)
+        elif problem := await asyncio.shield(self._world.spawn(copy_data(link.server, operation.donor, self._witness))):
+            raise StatementFailed(str(self.key), _CLONE_FAILED, problem)
+
+    def _send(
+        self,
+        operation: op.Operation,
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        password: str | None = None,
+    ) -> None:
+        self._begin(type(operation).__name__, guard, bound)
+        link = self._session
+        statement = partial(self._apply, link, operation, RECOVERY.get())
+        self._block_on(partial(link.execute, statement, within.total_seconds()))
+        self.running = ""
+
+    def _send_unlocked(self, operation: op.Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+        self._begin(type(operation).__name__, guard, bound)
+        link, recovery, self._taken = self._session, RECOVERY.get(), False
+        is_left = has_ended = False
+
+        async def statement() -> None:
+            nonlocal has_ended
+            link.has_executor_lock = False
+            try:
+                await self._apply(link, operation, recovery)
+            finally:
+                has_ended = True
+                if is_left:
+                    link.close()
+            self._taken = not is_left and _try_lock(link)
+
+        async def send() -> bool:
+            nonlocal is_left
+            try:
+                await link.execute(statement, within.total_seconds(), leaves=True)
+            except ServerTimeout:
+                is_left, self._link = True, link if has_ended else None
+            return not is_left
+
+        if self._block_on(send):
+            self.running = ""
+        return not is_left
+
+    def _leave(self, operation: op.Operation) -> None:
+        link, recovery = self._session, RECOVERY.get()
+        self._link = None
+        self._world.spawn(link.leave(partial(self._apply, link, operation, recovery)))
+
+    # The lock of executors.
+
+    def _try_lock(self, *, with_executors: bool = False) -> port.LockAttempt:
+        def attempt(server: Server) -> port.LockAttempt:
+            link = self._session
+            is_taken = _try_lock(link)
+            holder = next((session.id for session in server.sessions if session.has_executor_lock), None)
+            shown = server.sessions if with_executors and not server.release.mariadb else ()
+            others = [(other.id, other.token) for other in shown if other.token and other is not link]
+            return port.LockAttempt(is_taken, holder, others)
+
+        return self._look(attempt)
+
+    def _try_lock_and_read(self, within: timedelta) -> tuple[bool, bool]:
+        return self._look(lambda server: (_try_lock(self._session), not server.variables.read_only), within)
+
+    def _wait_for_lock(self) -> bool:
+        self._await(lambda server: not any(other.has_executor_lock for other in server.sessions), timedelta(seconds=1))
+        return self._try_lock().is_taken
+
+    def _release_lock(self) -> None:
+        self._look(lambda _: None)
+        self._session.has_executor_lock = False
+
+    def _own_sessions(self) -> frozenset[int]:
+        return frozenset(client.id for client in self.clients() if client.is_own)
+
+    # The state of the server.
+
+    def _observed(self, server: Server, *results: str) -> Instance:
+        now = self._world.time_of(self._world.now_s)
+        return observe(Instance(self.key), server.release.flavor, rows.probe_rows(server, (*_RESULTS, *results)), now)
+
+    def read_server(self, known: Instance) -> Instance:
+        now, seen = self._world.time_of(self._world.now_s), self._look(self._observed)
+        reading = altered(
+            known,
+            **{name: getattr(seen, name) for name in _FIELDS},
+            server_uuid=known.server_uuid if self.dialect.mariadb else seen.server_uuid,
+            channels_left_over=known.channels_left_over and not seen.read_only,
+            reading=Reading(now, now, now, last_check_valid=True),
+        )
+        reading = altered(reading, read_only_write_time=continued_write_time(known, reading, now))
+        return with_sources(reading, self.servers())
+
+    def read_settings(self, instance: Instance) -> Instance:
+        return instance  # `read_server` has included them.
+
+    def read_semi_sync(self, instance: Instance) -> Instance:
+        seen = self._look(lambda server: self._observed(server, "semi_sync")).semi_sync
+        is_adopted = seen.replica_status or not instance.replicating
+        enabled = seen.replica_enabled and is_adopted
+        return altered(instance, semi_sync=altered(seen, replica_enabled=enabled, priority=instance.semi_sync.priority))
+
+    def read_configuration(self, instance: Instance) -> Instance:
+        timeout_s, options = self._look(lambda server: (server.variables.net_timeout_s, rows.startup_options(server)))
+        known = instance.settings or ServerSettings()
+        settings = replace(known, replica_net_timeout=timedelta(seconds=timeout_s), startup_options=options)
+        return self.read_semi_sync(altered(instance, settings=settings))
+
+    def read_details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
+        return ServerDetails()
+
+    def refusing_variables(self) -> list[str]:
+        variables = self._look(lambda server: replace(server.variables))
+        values = {
+            "read_only": variables.read_only,
+            self.dialect.transaction_read_only_variable: variables.tx_read_only,
+            "offline_mode": variables.offline_mode,
+        }
+        return [name for name, is_on in values.items() if is_on]
+
+    def wrote_since_start(self) -> bool | None:
+        return self._look(lambda server: server.has_written)
+
+    def end_of_log(self) -> BinlogPosition | None:
+        return self._look(lambda server: server.data.end)
+
+    def changes_data(self, since: BinlogPosition, until: BinlogPosition) -> bool:
+        raise NotImplementedError("the model has no replication without GTIDs")
+
+    def next_gtid(self) -> str | None:
+        return self._look(lambda server: f"{server.data.server_uuid}:{server.next_number}")
+
+    def disabled_events(self) -> set[tuple[str, str, str]]:
+        return set()
+
+    # Replication.
+
+    def rescue_channel(self) -> ReplicationChannel | None:
+        def channel(server: Server) -> ReplicationChannel | None:
+            rescue = server.rescue
+            if rescue is None:
+                return None
+            return ReplicationChannel(
+                InstanceKey(rescue.host, 1),
+                RESCUE_CHANNEL,
+                io_state=rescue.io_state,
+                sql_state=rescue.sql_state,
+                io_errno=rescue.io_errno,
+                sql_errno=rescue.sql_errno,
+            )
+
+        return self._look(channel)
+
+    def wait_for_gtids(self, gtid_set: str, within: timedelta) -> bool:
+        def has_applied(server: Server) -> bool:
+            if not server.release.mariadb:
+                return _includes(rows.position(server), gtid_set)
+            replicated = server.data.replicated
+            return (replicated.number if replicated else 0) >= int(gtid_set.rpartition("-")[2] or 0)
+
+        return self._await(has_applied, within)
+
+    def applier_activity(self) -> str:
+        return "altering table" if self._look(lambda server: server.channel.is_executing) else ""
+
+    def rows_written(self) -> tuple[str, ...]:
+        return (str(self._look(lambda server: len(server.data.history))),)
+
+    def is_applier_idle(self, channel: str) -> bool:
+        raise NotImplementedError("the model has no replication without GTIDs")
+
+    def waiting_appliers(self) -> list[port.Applier]:
+        waits = self._look(lambda server: server.channel.waits_for_rest)
+        return [port.Applier(statements.APPLIER_ID, "")] if waits else []
+
+    def has_threads(self, connection_ids: Collection[int]) -> bool:
+        return self._look(lambda server: server.channel.waits_for_rest)
+
+    def has_half_transaction(self) -> bool:
+        raise NotImplementedError("the model has no replication without GTIDs")
+
+    def has_read_all(self, channel: str) -> bool:
+        raise NotImplementedError("the model has no replication without GTIDs")
+
+    # Clients and their locks.
+
+    def clients(self, *, stalled: bool = False) -> list[port.Client]:
+        return self._look(lambda server: [_client(other) for other in server.sessions if other is not self._link])
+
+    def wait_cause(self) -> WaitCause | None:
+        return self._look(rows.wait_cause)
+
+    def uncommitted(self) -> set[int]:
+        return set()  # Each transaction of the model is one statement.
+
+    def oldest_write(self) -> tuple[int, timedelta] | None:
+        return None
+
+    def row_lockers(self) -> set[int]:
+        return set()
+
+    def lock_holders(self, *, tables: bool = False) -> list[int]:
+        holders = self._look(lambda server: server.holders(None if tables else Lock.GLOBAL_READ))
+        return [holder.id for holder in holders if holder is not self._link]
+
+    def is_locked(self, *, tables: bool = False) -> bool:
+        return bool(self.lock_holders(tables=tables))
+
+    def lock_keeper(self) -> int | None:
+        return self._look(lambda server: None if server.lock_keeper is None else server.lock_keeper.id)
+
+    def waiting_writers(self) -> tuple[str, ...]:
+        def writers(server: Server) -> tuple[str, ...]:
+            return tuple(_name(other) for other in server.sessions if other.is_open and _client(other).is_queued)
+
+        return self._look(writers)
+
+    # Accounts. Those of primacy have all privileges.
+
+    def missing_privileges(self) -> tuple[str, ...]:
+        return ()
+
+    def unbound_accounts(self) -> str | None:
+        return None if self._look(lambda server: server.variables.tx_read_only) else "root may still write"
+
+    def privileged_clients(self) -> set[str]:
+        sessions = self._look(lambda server: list(server.sessions))
+        return {_name(session) for session in sessions if _user(session) == Account.PRIVILEGED.name}
+
+    def backup_users(self) -> set[str]:
+        return {_ROOT}
+
+    def replication_account(self, channel: str) -> ReplicationAccount | None:
+        return ReplicationAccount(rows.REPLICATION_USER, "secret")
+
+    def stored_account(self, channel: str) -> ReplicationAccount | None:
+        return None
+
+    # Clones.
+
+    def active_plugins(self) -> set[str]:
+        return set(op.PLUGIN_LIBRARIES)
+
+    def why_cannot_receive(self, plugins: Set[str] = port.CLONE_PLUGIN) -> str:
+        return ""
+
+    def why_cannot_donate(self) -> str:
+        return ""
+
+    def any_table(self, within: timedelta) -> str:
+        return "app.writes" if self._look(lambda server: bool(server.data.rows)) else ""
+
+    def clone_history(self) -> port.CloneHistory:
+        copies = self._look(lambda server: list(server.copies))
+        completed = {index for index, is_complete in enumerate(copies) if is_complete}
+        return port.CloneHistory(completed, set(range(len(copies))))
+
+    def clone_progress(self) -> tuple[int, int]:
+        return self._look(lambda _: (0, 0))
+
+
+_ROOT: Final = "root"
+
+
+def _user(session: Session) -> str:
+    """Return the name of a session's account; a privileged client on the server's own host is an operator."""
+    is_root = session.account is Account.PRIVILEGED and session.client == session.server.host
+    return _ROOT if is_root else session.account.name
+
+
+def _name(session: Session) -> str:
+    return f"{_user(session)}@{session.client}"
+
+
+def _client(session: Session) -> port.Client:
+    is_queued = session.waiting is not None and session.waiting[0] is WaitCause.LOCK
+    return port.Client(
+        session.id,
+        _user(session),
+        is_application=session.is_application,
+        is_own=session.account is Account.PRIMACY,
+        is_idle=session.waiting is None and not session.awaits_commits,
+        is_queued=is_queued,
+        awaits_lock=is_queued or session.awaits_commits,
+    )
+
+
+def _try_lock(session: Session) -> bool:
+    session.has_executor_lock |= session.is_open and not any(
+        other.has_executor_lock for other in session.server.sessions
+    )
+    return session.has_executor_lock
+
+
+@lru_cache(maxsize=64)
+def _includes(executed: str, wanted: str) -> bool:
+    return not MysqlGtidSet.parse(wanted) - MysqlGtidSet.parse(executed)
