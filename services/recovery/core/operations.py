@@ -436,6 +436,17 @@ class ChangeSource(Operation, frozen=True):
     def at(self, position: BinlogPosition) -> Self:
         return altered(self, config=replace(self.config, position=position))
 
+    @property
+    def is_by_gtid(self) -> bool:
+        return self.config.position is None and not self.config.keep_position
+
+    def keeping(self, instance: Instance) -> Self:
+        """Return a re-point that repeats the current heartbeat period of its channel; it would reset it otherwise."""
+        channel = channel_named(instance, self.config.name)
+        if channel is None or channel.heartbeat_period is None or self.config.password is not None:
+            return self
+        return altered(self, config=replace(self.config, heartbeat_period=channel.heartbeat_period))
+
     def via(self, endpoint: InstanceKey) -> Self:
         """Return the same operation with another endpoint of its source."""
         return altered(self, config=replace(self.config, source=endpoint))

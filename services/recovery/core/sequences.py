@@ -262,10 +262,11 @@ def repoint(
 ) -> tuple[StopReplica, ChangeSource, StartReplica]:
     """Return the operations that re-point a replica from `old_source` to `new_source`.
 
-    A replica without such a channel gets the operations for its default channel. Without GTID the statement has no
+    A replica with a channel from neither gets the operations for its default channel. Without GTID the statement has no
     position yet: see `LATER`.
     """
-    channel = next((channel for channel in instance.channels if channel.source == old_source), None)
+    by_source = {channel.source: channel for channel in reversed(instance.channels)}
+    channel = by_source.get(old_source) or by_source.get(new_source)
     if channel is None:
         channel = ReplicationChannel(old_source, gtid_positioning=True)
     position = None if channel.gtid_positioning or channel.using_gtid.lower() not in ("", "no") else LATER

@@ -13,7 +13,7 @@ from services.recovery.core.operations import (
 )
 from services.recovery.core.positions import applied_all
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.execute.replicas import await_replicating
+from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import ServerTimeout
 from services.shared.topology.channel import ThreadState

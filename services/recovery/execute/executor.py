@@ -38,9 +38,9 @@ from services.recovery.core.situation import unreadable
 from services.recovery.execute import rebuild, switchover
 from services.recovery.execute.adapter import Adapter, Threads
 from services.recovery.execute.applier import drain_relay_log
-from services.recovery.execute.change import change
 from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.configure import configure
+from services.recovery.execute.interpreter import change
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
 from services.recovery.execute.rejoin import attach
 from services.recovery.execute.replicas import freeze, reconnect

@@ -9,7 +9,17 @@ from typing import Final
 from services.recovery.core import sequences
 from services.recovery.core.commands import PromoteResult, StepResult
 from services.recovery.core.model.step import StepState
-from services.recovery.core.operations import EnableEvent, Operations, SetReadOnly, SetSemiSync, apply_all
+from services.recovery.core.operations import (
+    ChangeSource,
+    EnableEvent,
+    Operations,
+    ResetReplica,
+    SetReadOnly,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    apply_all,
+)
 from services.recovery.core.positions import channel_from, kept, salvage
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_locks
@@ -17,6 +27,7 @@ from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _EVENTS_S: Final = 0.1
@@ -51,8 +62,7 @@ def promote(work: AnyWork) -> StepResult:
         admit_writes(work)
         return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
     switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
-    # From the new reading: an earlier attempt or a catch-up may have changed the channels.
-    rest = sequences.remove_channels(state) if step.source is None else sequences.restore_pair(state, step.source)
+    rest = _channel_operations(work, state)
     work.session.unpromoted = state.read_only is True
     work.send_all(switches, (*writable, *rest))
     if not in_pair and not work.session.dialect.mariadb:
@@ -72,6 +82,17 @@ def promote(work: AnyWork) -> StepResult:
     outcome = f"writable; but {problem}" if problem else "writable"
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
     return replace(result, since=timedelta(seconds=monotonic_s() - began))
+
+
+def _channel_operations(work: AnyWork, state: Instance) -> Operations:
+    """Return the planned changes of a new primary's channels, without those that an earlier attempt has made."""
+    names = {channel.name for channel in state.channels}
+    return tuple(
+        operation
+        for operation in work.planned(state)
+        if names and isinstance(operation, StopReplica | ChangeSource | StartReplica | ResetReplica)
+        if not isinstance(operation, ResetReplica) or operation.channel in names
+    )
 
 
 def _with_events(work: AnyWork, result: PromoteResult) -> PromoteResult:

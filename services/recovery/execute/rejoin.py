@@ -19,11 +19,12 @@ from services.recovery.core.operations import (
 from services.recovery.core.positions import channel_from
 from services.recovery.core.replicate_from import configured_delay
 from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.promotion import disable_wait
 from services.recovery.execute.relay_log import is_damaged
 from services.recovery.execute.replicas import await_connected, set_replica_side
-from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, thread_errors
-from services.recovery.execute.switchover import copied_channel, has_executed, release_as_replica
+from services.recovery.execute.steps import AnyWork, StepFailed, Work, describe, has_executed, thread_errors
+from services.recovery.execute.switchover import release_as_replica
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ThreadState

@@ -7,9 +7,6 @@ for its end. A replica that already has another source than the failed primary n
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import replace
-from datetime import timedelta
 from typing import Final
 
 from services.recovery.core import sequences
@@ -17,31 +14,26 @@ from services.recovery.core.commands import ApplierCommand, FreezeCommand, StepR
 from services.recovery.core.model.step import StepState
 from services.recovery.core.operations import (
     ChangeSource,
-    Operation,
-    Operations,
-    RequestPublicKey,
     SetSemiSync,
     StartReplica,
     StopReplica,
-    Threads,
 )
 from services.recovery.core.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.replicate_from import changed_settings, configured_delay
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.execute.applier import (
     await_position,
-    end_waiting_appliers,
     has_reached,
     is_exactly_at,
     may_have_partial_transaction,
     without_partial_transaction,
 )
+from services.recovery.execute.interpreter import Starter, await_replicating, interpret
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
     StillStopping,
     Work,
-    change_to_address,
     end_application_sessions,
     thread_errors,
     when_applied,
@@ -55,34 +47,38 @@ from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-BACKED_UP: Final = 3857
-"""An applier cannot be stopped while a session holds `LOCK INSTANCE FOR BACKUP`."""
-_NO_KEY: Final = 2061
-"""The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
-
 
 def repoint(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
     state = work.session.read_settings(work.read())
-    channel = channel_from(state, successor)
+    before, channel = channel_from(state, source), channel_from(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
     set_replica_side(work)
-    # From the new reading: the statement must repeat the current heartbeat period, or it resets it.
-    stop, change, start = sequences.repoint(state, source, successor)
+    planned = tuple(
+        operation
+        for operation in work.command.step.operations
+        if isinstance(operation, StopReplica | ChangeSource | StartReplica)
+    )
     try:
-        if channel is not None:
-            work.send_all(sequences.stop_and_start(state, channel)[1:])
-        elif change.needs_position:
-            _repoint_from_promotion_position(work, stop, change, start)
-        else:
-            _repoint_by_gtid(work, state, stop, change, start)
+        match planned:
+            case (*_, start) if channel is not None:
+                work.send_all((start,))
+            case (_, ChangeSource() as change, _) if before is not None and before.name != change.config.name:
+                return work.failed(f"its channel from {source} is not the one of the plan", planned)
+            case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
+                _repoint_from_promotion_position(work, stop, change.keeping(state), start)
+            case (StopReplica(), ChangeSource(), StartReplica()):
+                _apply_relay_log(work, state)
+                interpret(work, planned, state)
+            case _:
+                return work.failed(f"its channel from {successor} no longer exists", planned)
     except StepFailed as failed:
         if isinstance(failed.refusal, StillStopping):
             _end_blockers(work)
         return work.later(failed)
-    return await_connected(work, successor, channel or channel_from(state, source))
+    return await_connected(work, successor, channel or before)
 
 
 def _end_blockers(work: Work[ApplierCommand]) -> None:
@@ -114,29 +110,17 @@ def set_replica_side(work: AnyWork) -> None:
         work.send_all((SetSemiSync(switch.source if state.source_enabled else None, replica),), rest)
 
 
-def _repoint_by_gtid(
-    work: Work[ApplierCommand], state: Instance, stop: StopReplica, change: ChangeSource, start: StartReplica
-) -> None:
-    """Re-point a replica; only its IO thread if a backup prevents a stop of the applier."""
-    source, name = work.command.source, change.config.name
+def _apply_relay_log(work: Work[ApplierCommand], state: Instance) -> None:
+    """Give a frozen replica a moment to apply what it has received.
+
+    A re-point deletes the relay log, and a new primary that does not log replicated changes cannot resend them.
+    """
+    source = work.command.source
     if not _receives(state, source) and not applied_all(state, source):
-        # A re-point deletes the relay log; a new primary that does not log replicated changes cannot resend them.
         drained = when_applied(work, source)
         has_stalled = drained.executed_gtid_set == state.executed_gtid_set and not applied_all(drained, source)
         if has_stalled and not configured_delay(state):
             _end_blockers(work)
-    if not work.session.dialect.mariadb:
-        end_waiting_appliers(work, name)
-    try:
-        work.send_all((stop, change, start))
-    except StepFailed as failed:
-        if failed.refusal is None or failed.refusal.number != BACKED_UP:
-            raise
-        _change_receiver(work, name, ChangeSource(replace(change.config, keep_position=True)))
-
-
-def _change_receiver(work: AnyWork, channel: str, change: Operation) -> None:
-    work.send_all((StopReplica(Threads.IO, channel), change, StartReplica(Threads.IO, channel)))
 
 
 def _repoint_from_promotion_position(
@@ -172,10 +156,6 @@ def _receives(replica: Instance, source: InstanceKey) -> bool:
     return channel is not None and channel.io_state is not ThreadState.OFF
 
 
-Starter = Callable[[AnyWork, Operations], object]
-"""Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
-
-
 def await_connected(
     work: AnyWork, source: InstanceKey, before: ReplicationChannel | None, start: Starter = Work.send_all
 ) -> StepResult:
@@ -188,28 +168,6 @@ def await_connected(
     return work.done(
         f"replicates from {source}{at}" + (f"; settings that changed: {', '.join(changed)}" if changed else "")
     )
-
-
-def await_replicating(
-    work: AnyWork, source: InstanceKey, timeout: timedelta, start: Starter = Work.send_all
-) -> ReplicationChannel | None:
-    """Return the channel from a source with its settings once both threads run, or as it is when the wait ends."""
-    channel, may_request_key = None, work.settings.connection.channels_may_request_keys
-    for _ in polls(timeout):
-        state = work.read()
-        channel = channel_from(state, source)
-        if channel is not None and channel.replicating:
-            return channel_from(work.session.read_settings(state), source)
-        if channel is None or why_not_applying(state, source):
-            break
-        if work.command.step.undo:  # A cancellation rolls such a step back; any other one is completed.
-            work.guard.wait_on()
-        if channel.io_errno == _NO_KEY and may_request_key:
-            _change_receiver(work, channel.name, RequestPublicKey(channel.name))
-            may_request_key = False
-        if restart := change_to_address(work, state, source):
-            start(work, (restart,))
-    return channel
 
 
 _STOPS: Final = 2
@@ -253,7 +211,7 @@ def _stopped(work: Work[FreezeCommand]) -> Instance:
     nothing, and it would not obey a promotion either.
     """
     source = work.command.source
-    (stop,) = sequences.stop_receiving(work.instance, source)
+    (stop,) = work.command.step.operations
     for _ in range(_STOPS):
         sender = work.session.connection_id
         with work.attempt(stop):

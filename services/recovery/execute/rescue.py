@@ -14,7 +14,7 @@ from services.recovery.core.operations import Operation, StartReplica, StartResc
 from services.recovery.core.positions import executed, missing, union, without
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import release_read_lock
-from services.recovery.execute.replicas import BACKED_UP
+from services.recovery.execute.interpreter import BACKED_UP
 from services.recovery.execute.steps import AnyWork, StepFailed, Work, end_application_sessions, thread_errors
 from services.recovery.execute.waiting import ProgressDeadline
 from services.shared.mysql.gtid import GtidSet, abbreviated

@@ -33,6 +33,7 @@ from services.recovery.core.operations import (
     KeepReadLock,
     KillSessions,
     Operation,
+    Operations,
     PersistOptions,
     ResetReplica,
     SetReadLock,
@@ -144,6 +145,13 @@ class Work(Generic[CommandT_co]):
         """Keep the stored account of a channel that is about to be deleted, if primacy's account can read it."""
         if (account := self.session.stored_account(channel)) is not None:
             self.credentials.promoted[self.command.recovery.cluster_id] = account
+
+    def planned(self, state: Instance) -> Operations:
+        """Return the operations of the step for a server as it is now: see `ChangeSource.keeping`."""
+        return tuple(
+            operation.keeping(state) if isinstance(operation, ChangeSource) else operation
+            for operation in self.command.step.operations
+        )
 
     def sql(self, *operations: Operation) -> tuple[str, ...]:
         return sql_of(operations, self.session.dialect)
@@ -348,8 +356,10 @@ def catch_up(work: Work[ApplierCommand]) -> StepResult:
     if not missing(target, applied):
         return _applied(work, f"it has all transactions of {interim}", state)
     channel = channel_from(state, interim)
-    if channel is None or not channel.replicating:
-        work.send_all(sequences.catch_up(state, work.command.source, interim))
+    if channel is None:
+        work.send_all(work.planned(work.session.read_settings(state)))
+    elif not channel.replicating:
+        work.send_all(work.command.step.operations_of(StartReplica))
     return _await_applied(work, work.read(), target, interim)
 
 
@@ -514,3 +524,8 @@ def what_differs(state: Instance, verify: VerifyCommand) -> str:
 def describe(error: MysqlError) -> str:
     """Return the text of a server's error without the endpoint, which the step already has."""
     return f"{error.problem} ({error.number})" if error.number else error.problem
+
+
+def has_executed(replica: Instance, position: str) -> bool:
+    wanted, applied = executed(replace(replica, executed_gtid_set=position)), executed(replica)
+    return wanted is not None and applied is not None and not missing(wanted, applied)

@@ -46,11 +46,11 @@ from services.recovery.core.operations import (
     SetReadOnly,
     StartReplica,
 )
-from services.recovery.core.positions import by_position, channel_from, executed, missing
+from services.recovery.core.positions import by_position, channel_from
 from services.recovery.core.safety.loss import unbound_warning
-from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import catch_up_by_position, reaches
 from services.recovery.execute.fence import WATCH, fence, force_read_only, how_read_only, judged, pending_fences
+from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.replicas import await_connected, repoint, set_replica_side
 from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Session
 from services.recovery.execute.steps import (
@@ -60,13 +60,13 @@ from services.recovery.execute.steps import (
     catch_up,
     describe,
     end_application_sessions,
+    has_executed,
     keep_read_lock,
 )
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -157,11 +157,6 @@ def _soon_has(replica: Session, state: Instance, position: str, within: timedelt
     return has_executed(state, position) or replica.wait_for_gtids(position, within)
 
 
-def has_executed(replica: Instance, position: str) -> bool:
-    wanted, applied = executed(replace(replica, executed_gtid_set=position)), executed(replica)
-    return wanted is not None and applied is not None and not missing(wanted, applied)
-
-
 class StillWritten(StepFailed):
     """A client writes to a server despite `tx_read_only`, so the server cannot be an ordinary replica."""
 
@@ -211,12 +206,12 @@ def fence_former(work: Work[FenceCommand]) -> StepResult:
 
 def follow_and_unblock(work: Work[ApplierCommand]) -> StepResult:
     """Start replication from the new primary on the old one, with its configured channel."""
-    successor = work.command.successor
+    successor, start = work.command.successor, work.command.step.operations_of(StartReplica)
     channel = channel_from(work.read(), successor)
     if channel is None:
-        work.send(SetReadLock(False))  # Its channel is configured now; the server refuses this under the lock.
-        return _lock_out_on_failure(work, lambda: repoint(work))
-    kept_out = release_as_replica(work, (StartReplica(),))
+        keep_read_lock(work)
+        return work.failed(f"its channel from {successor} no longer exists", start)
+    kept_out = release_as_replica(work, start)
     result = _lock_out_on_failure(work, lambda: await_connected(work, successor, channel, release_as_replica))
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
@@ -415,28 +410,13 @@ def _place(work: Work[ApplierCommand]) -> None:
     begins = channel.read_position if channel is not None else None
     if position is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
         return
-    planned = (ChangeSource.of(channel, successor, position.successor),)
+    planned = [change.keeping(state).at(position.successor) for change in work.command.step.operations_of(ChangeSource)]
     end = work.session.end_of_log()
     if end is None or work.session.changes_data(position.failed, end):
         at = f"{position.failed.file}:{position.failed.position}"
         problem = f"its binary log has grown since it became read-only at {at}: compare its data with {successor}"
         raise StepFailed(problem, planned)
     work.send_all(planned)
-
-
-def copied_channel(
-    work: AnyWork, replica: InstanceKey, source: InstanceKey
-) -> tuple[ReplicationChannel | None, ReplicationAccount | None]:
-    """Return the channel of a replica from a source, and a replication account."""
-    with work.reader(replica) as session:
-        state = session.read_settings(session.read_server(Instance(replica)))
-        channel = channel_from(state, source)
-        if channel is None:
-            return None, None
-        account = session.replication_account(channel.name)
-    settings = channel.settings or ChannelSettings()
-    user = settings.user if account is None else account.user
-    return replace(channel, settings=replace(settings, user=user)), account
 
 
 def restore(work: AnyWork) -> StepResult:

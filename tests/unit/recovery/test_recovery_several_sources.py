@@ -143,6 +143,7 @@ async def test_repoint_leaves_the_applier_of_another_source_alone() -> None:
     with mysql_stand_in(_replica_of_two, "5.7.44") as server:
         known = replace(replica("r"), key=server.key, version="5.7.44")
         executor = MysqlExecutor(ExecutorSettings(ConnectionSettings("user", ""), StepLimits(connect_wait=timedelta())))
+        known = await executor.read(known)
         recovery = replace(RECOVERY, successor=key("a"))
         command = ApplierCommand(repoint_step(known, P, key("a"), key("a")), recovery, known)
         await executor.execute(command, FakeLease(7, renewed=timedelta(hours=1)).guard())

@@ -1,12 +1,13 @@
-"""Runs the steps of topology changes. Runs in a thread.
+"""Sends the planned operations of a step in order, for recoveries and topology changes alike. Runs in a thread.
 
-A statement may need a position that is known only after replication stops: it is read right before.
+An operation may need a value that is known only now: a position after replication has stopped, a password, the current
+heartbeat period. It is read right before.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -17,30 +18,52 @@ from services.recovery.core.operations import (
     ChangeSource,
     ExpectSource,
     Operation,
+    Operations,
     PositionOf,
+    RequestPublicKey,
     SetReadOnly,
     StartReplica,
     StartReplicaUntil,
+    StopReplica,
+    Threads,
     Wait,
     WaitForPosition,
     WaitForReplication,
     WaitForTransactions,
     channel_named,
 )
-from services.recovery.core.positions import applied_all
+from services.recovery.core.positions import applied_all, channel_from
 from services.recovery.core.replicate_from import changed_settings
-from services.recovery.execute.applier import has_reached
+from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.applier import end_waiting_appliers, has_reached
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
-from services.recovery.execute.replicas import await_replicating
-from services.recovery.execute.steps import AnyWork, StepFailed, describe, thread_errors
-from services.recovery.execute.switchover import copied_channel, has_executed
+from services.recovery.execute.steps import (
+    AnyWork,
+    StepFailed,
+    Work,
+    change_to_address,
+    describe,
+    has_executed,
+    thread_errors,
+    why_not_applying,
+)
 from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout
-from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 _LOCK_TIMEOUT: Final = timedelta(seconds=3)
 """Shorter than the client's timeout, so that the server gives up first."""
+
+
+BACKED_UP: Final = 3857
+"""An applier cannot be stopped while a session holds `LOCK INSTANCE FOR BACKUP`."""
+_NO_KEY: Final = 2061
+"""The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
+
+Starter = Callable[[AnyWork, Operations], object]
+"""Sends the start of a channel. A former primary needs more than the statement: see `release_as_replica`."""
 
 
 def change(work: AnyWork) -> StepResult:
@@ -56,23 +79,75 @@ def change(work: AnyWork) -> StepResult:
             return work.failed(problem, step.operations)
         if channel.source != expected.source and channel.replicating:
             return work.done(f"it already replicated from {step.source}")
-    outcome = "nothing was changed" if step.kind is StepKind.UNDO else step.purpose
-    for index, operation in enumerate(step.operations):
-        if isinstance(operation, Wait):
-            _wait(work, operation, before)
-            outcome = operation.goal
-            continue
-        try:
-            with work.attempt(operation):
-                _send(work, operation)
-        except StepFailed as failed:
-            work.session.close()  # It may be inside a transaction, and a rollback would use it too.
-            return work.failed(failed.error, step.operations[index:])
-        except (ServerTimeout, ConnectionLost) as lost:
-            if step.repeatable:
-                raise
-            return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
-    return work.done(outcome)
+    try:
+        interpret(work, step.operations, before)
+    except StepFailed:
+        work.session.close()  # It may be inside a transaction, and a rollback would use it too.
+        raise
+    except (ServerTimeout, ConnectionLost) as lost:
+        if step.repeatable or lost.endpoint != str(work.session.key):
+            raise
+        return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
+    if waits := step.operations_of(Wait):
+        return work.done(waits[-1].goal)
+    return work.done("nothing was changed" if step.kind is StepKind.UNDO else step.purpose)
+
+
+def interpret(work: AnyWork, operations: Operations, before: Instance) -> None:
+    """Send operations and wait, in order.
+
+    Args:
+        before: The server as it was read just now, with the settings of its channels.
+
+    Raises:
+        StepFailed: An operation was refused, or a wait failed.
+        LeaseLost, MysqlError: See `Session.send`.
+    """
+    rest = tuple(
+        operation.keeping(before) if isinstance(operation, ChangeSource) else operation
+        for operation in operations
+        if not isinstance(operation, ExpectSource)
+    )
+    while rest:
+        match rest:
+            case (Wait() as wait, *_):
+                _wait(work, wait, before)
+                rest = rest[1:]
+            case (StopReplica() as stop, ChangeSource(is_by_gtid=True) as repoint, StartReplica() as start, *_):
+                with _followed_by(rest, sent=3):
+                    _repoint(work, stop, repoint, start)
+                rest = rest[3:]
+            case _:
+                with _followed_by(rest, sent=1), work.attempt(rest[0]):
+                    _send(work, rest[0])
+                rest = rest[1:]
+
+
+@contextmanager
+def _followed_by(operations: Operations, sent: int) -> Iterator[None]:
+    """Complete the remaining operations of a failure in a block that sends the first ones."""
+    try:
+        yield
+    except StepFailed as failed:
+        failed.remaining = (*(failed.remaining or operations[:sent]), *operations[sent:])
+        raise
+
+
+def _repoint(work: AnyWork, stop: StopReplica, repoint: ChangeSource, start: StartReplica) -> None:
+    """Re-point a channel by GTID; only its IO thread if a backup prevents a stop of the applier."""
+    name = repoint.config.name
+    if not work.session.dialect.mariadb:
+        end_waiting_appliers(work, name)
+    try:
+        work.send_all((stop,), (repoint, start))
+    except StepFailed as failed:
+        if failed.refusal is None or failed.refusal.number != BACKED_UP:
+            raise
+        _change_receiver(work, name, ChangeSource(replace(repoint.config, keep_position=True)))
+        return
+    with work.attempt(repoint, start):
+        _send(work, repoint)
+    _start(work, start)
 
 
 def _start(work: AnyWork, start: StartReplica) -> None:
@@ -98,8 +173,6 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation.at(_position(work, operation.position_of)))
         case ChangeSource() if operation.config.password is not None:
             work.send(operation, password=_password(work, operation))
-        case ExpectSource():
-            pass  # It was checked before the first change.
         case StartReplica():
             _start(work, operation)
         case SetReadOnly():
@@ -178,3 +251,44 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
         stopped = position, ThreadState.OFF
         return lambda state: any((now.executed_position, now.sql_state) == stopped for now in state.channels)
     return lambda state: has_reached(state, channel.source, position)
+
+
+def _change_receiver(work: AnyWork, channel: str, change: Operation) -> None:
+    work.send_all((StopReplica(Threads.IO, channel), change, StartReplica(Threads.IO, channel)))
+
+
+def await_replicating(
+    work: AnyWork, source: InstanceKey, timeout: timedelta, start: Starter = Work.send_all
+) -> ReplicationChannel | None:
+    """Return the channel from a source with its settings once both threads run, or as it is when the wait ends."""
+    channel, may_request_key = None, work.settings.connection.channels_may_request_keys
+    for _ in polls(timeout):
+        state = work.read()
+        channel = channel_from(state, source)
+        if channel is not None and channel.replicating:
+            return channel_from(work.session.read_settings(state), source)
+        if channel is None or why_not_applying(state, source):
+            break
+        if work.command.step.undo:  # A cancellation rolls such a step back; any other one is completed.
+            work.guard.wait_on()
+        if channel.io_errno == _NO_KEY and may_request_key:
+            _change_receiver(work, channel.name, RequestPublicKey(channel.name))
+            may_request_key = False
+        if restart := change_to_address(work, state, source):
+            start(work, (restart,))
+    return channel
+
+
+def copied_channel(
+    work: AnyWork, replica: InstanceKey, source: InstanceKey
+) -> tuple[ReplicationChannel | None, ReplicationAccount | None]:
+    """Return the channel of a replica from a source, and a replication account."""
+    with work.reader(replica) as session:
+        state = session.read_settings(session.read_server(Instance(replica)))
+        channel = channel_from(state, source)
+        if channel is None:
+            return None, None
+        account = session.replication_account(channel.name)
+    settings = channel.settings or ChannelSettings()
+    user = settings.user if account is None else account.user
+    return replace(channel, settings=replace(settings, user=user)), account
