@@ -92,7 +92,10 @@ class Application:
         account: Account,
         rows: itertools.count[int],
         on_acknowledged: Callable[[Server, Transaction], None],
+        overrides_until_s: float = 0.0,
     ) -> None:
+        """Create it; until a time, each connection switches `tx_read_only` off for itself."""
+        self._overrides_until_s = overrides_until_s
         self._world = world
         self._host = host
         self._account = account
@@ -117,6 +120,7 @@ class Application:
             if session is None or not session.is_open or session.server.key != key:
                 self.disconnect()
                 session = self._session = await connect(self._world, self._host, key, self._account, _CONNECT_S)
+                session.read_only &= self._world.now_s >= self._overrides_until_s
             server = session.server
             transaction = await session.execute(lambda: server.write(session, row, transfer_s), _TIMEOUT_S)
         except MysqlError:

@@ -19,6 +19,7 @@ from tests.simulation.copies import RebuildHook
 from tests.simulation.coverage import Coverage
 from tests.simulation.model.data import ChannelInfo
 from tests.simulation.model.differences import RELEASES
+from tests.simulation.model.loop import START_S
 from tests.simulation.model.server import Origin, Server, Variables
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
@@ -162,7 +163,8 @@ class Fleet:
         host = f"application.{site}"
         self.world.sites[host] = site
         account = Account.PRIVILEGED if self.scenario.layout.privileged_clients else Account.APPLICATION
-        return Application(self.world, host, account, self._rows, self.checker.on_acknowledged)
+        until_s = START_S + self.scenario.overriding_s
+        return Application(self.world, host, account, self._rows, self.checker.on_acknowledged, until_s)
 
     def _route_to(self, cluster: Cluster) -> None:
         site = self._chance.choice(SITES)

@@ -132,6 +132,8 @@ class Scenario:
         upgraded: The servers that run the newer series of the flavor.
         filtered: Those with a replication filter.
         has_stale_clients: An application keeps writing to each server that was a primary, as with a stale DNS entry.
+        overriding_s: For this long, privileged applications begin with `SET SESSION TRANSACTION READ WRITE`. No seed
+            draws it: a slow client of this kind can lose a write, as the switchover warns.
         flaps: Policy has no block period.
         wan_delay_s: Time of a packet between two sites.
         last_pause_s: Time from the last event until all faults end.
@@ -146,6 +148,7 @@ class Scenario:
     upgraded: tuple[str, ...] = ()
     filtered: tuple[str, ...] = ()
     has_stale_clients: bool = False
+    overriding_s: float = 0.0
     flaps: bool = False
     wan_delay_s: float = 0.0
     last_pause_s: float = 15.0
@@ -178,6 +181,7 @@ class Scenario:
             "stock channels": layout.stock_channels,
             "unsynced": not layout.sync_binlog,
             "privileged clients": layout.privileged_clients,
+            "which override tx_read_only": self.overriding_s,
             "stale clients": self.has_stale_clients,
             "no block period": self.flaps,
             f"{self.wan_delay_s * 1000:g} ms between sites": self.wan_delay_s,

@@ -23,6 +23,7 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.own_writes import continued_write_time
+from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -378,6 +379,10 @@ class ModelSession(port.Session):
 
     def lock_keeper(self) -> int | None:
         return self._look(lambda server: None if server.lock_keeper is None else server.lock_keeper.id)
+
+    def has_refused_writes(self) -> bool:
+        since_s = self._world.now_s - REFUSALS_KEPT_S
+        return self._look(lambda server: server.lock_keeper is not None and server.refused_s > since_s)
 
     def waiting_writers(self) -> tuple[str, ...]:
         def writers(server: Server) -> tuple[str, ...]:

@@ -545,6 +545,10 @@ class Session(ABC):
         """MariaDB: return the session of `KeepReadLock`."""
 
     @abstractmethod
+    def has_refused_writes(self) -> bool:
+        """MariaDB: return whether that session has killed a writer a short while ago."""
+
+    @abstractmethod
     def waiting_writers(self) -> tuple[str, ...]:
         """Return the clients whose writes wait for the global read lock, as `user@host`."""
 

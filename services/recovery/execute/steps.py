@@ -267,11 +267,14 @@ def end_application_sessions(work: AnyWork) -> int:
 def keep_read_lock(work: AnyWork) -> bool:
     """Send `KeepReadLock` unless it is in effect; return whether it is.
 
-    Without SUPER or a further connection it is not. A fence is then judged by the position of the server.
+    Without SUPER or a further connection it is not. A fence is then judged by the position of the server. An applier
+    is stopped first, since one that waits for the lock could no longer be stopped.
     """
-    bound = work.limits.fence_statement
-    if not work.read().tx_read_only:
+    bound, state = work.limits.fence_statement, work.read()
+    if not state.tx_read_only:
         return False
+    if is_applying(state):
+        work.session.send_or_leave(StopReplica(Threads.SQL), work.guard, bound, work.limits.stop)
     if work.session.lock_keeper() is not None:
         end_application_sessions(work)  # Any client may take the name of the keeper's lock.
         if work.session.lock_keeper() is not None:
@@ -285,6 +288,10 @@ def keep_read_lock(work: AnyWork) -> bool:
             if attempt:  # New writes queue behind the request; a commit before it may wait for a replica.
                 end_application_sessions(work)
     return False
+
+
+def is_applying(instance: Instance) -> bool:
+    return any(channel.sql_state is ThreadState.ON for channel in instance.channels)
 
 
 def application_sessions(work: AnyWork) -> list[Client]:

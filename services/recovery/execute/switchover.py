@@ -13,13 +13,13 @@ until the old primary replicates, so its position cannot change. If the session 
 After the switchover the old primary is an ordinary replica, on which administrators can write. A client that keeps
 writing to the old address would lose these changes. So if privileged clients other than root were connected to either
 primary, or any client's write waits for the lock, `tx_read_only` is set again after the applier has started, which
-keeps its initial value. If writes still wait for the lock after that, their client overrides `tx_read_only`. Then the
-lock is kept: the server receives and acknowledges, and applies nothing until an operator has moved that client.
+keeps its initial value. If writes wait for the lock despite `tx_read_only`, their client overrides it. Then the lock is
+kept: the server receives and acknowledges, but its applier is started only by a rejoin after that client has left.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -45,6 +45,7 @@ from services.recovery.core.operations import (
     SetReadLock,
     SetReadOnly,
     StartReplica,
+    Threads,
 )
 from services.recovery.core.positions import by_position, channel_from
 from services.recovery.core.safety.loss import unbound_warning
@@ -61,6 +62,7 @@ from services.recovery.execute.steps import (
     describe,
     end_application_sessions,
     has_executed,
+    is_applying,
     keep_read_lock,
 )
 from services.recovery.execute.waiting import polls
@@ -69,6 +71,7 @@ from services.shared.mysql.extra_transactions import extra_of
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.value import altered
 
 
 def catch_up_and_keep_up(work: Work[ApplierCommand]) -> StepResult:
@@ -157,6 +160,9 @@ def _soon_has(replica: Session, state: Instance, position: str, within: timedelt
     return has_executed(state, position) or replica.wait_for_gtids(position, within)
 
 
+_UNNAMED: Final = "a privileged client"
+
+
 class StillWritten(StepFailed):
     """A client writes to a server despite `tx_read_only`, so the server cannot be an ordinary replica."""
 
@@ -186,7 +192,7 @@ def _known_privileged_clients(work: AnyWork) -> list[str]:
     if not clients and successor is not None:
         with suppress(MysqlError), work.reader(successor) as session:
             clients = session.privileged_clients()
-    return sorted(clients)
+    return sorted(clients) or ([_UNNAMED] if work.instance.read_only_write_time is not None else [])
 
 
 def fence_former(work: Work[FenceCommand]) -> StepResult:
@@ -201,6 +207,7 @@ def fence_former(work: Work[FenceCommand]) -> StepResult:
     try:
         return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
     except StillWritten as written:
+        keep_read_lock(work)
         return judged(work, replace(result, outcome=f"{result.outcome}; {written.error}", reading=work.read()))
 
 
@@ -228,30 +235,45 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
     """
     known = _known_privileged_clients(work)
     work.send(SetReadLock(True), work.limits.block_wait)
-    work.admit(work.limits.block_wait)
-    clients, refused = known or _still_writing(work), None
+    clients: Sequence[str] = known or ([_UNNAMED] if work.session.has_refused_writes() else [])
+    if not clients:
+        work.admit(work.limits.block_wait)
+        clients = _still_writing(work)
+    if clients:
+        _require_bound(work, start)
+        work.admit(work.limits.block_wait)
+    refused = None
     try:
         work.send_all(start)
     except StepFailed as failed:
         refused = failed
     if clients or refused:
         _lock_out(work)
-    overriding = _still_writing(work) if clients else ()
-    is_kept = bool(overriding) and keep_read_lock(work)
     work.send(SetReadLock(False), work.limits.fence_statement)  # A fence has at most 5 s for all of this.
     if refused:
         raise refused
-    if is_kept:
-        raise StillWritten(
-            f"{', '.join(overriding)} overrides tx_read_only, so the server stays locked and applies nothing:"
-            " point that client at the primary, then run `SET GLOBAL tx_read_only = OFF` there"
-        )
-    if overriding:
-        raise StillWritten(f"{', '.join(overriding)} still writes there: point that client at the primary")
     if not clients:
         return ""
     evidence = f"{clients[0]} could write here" if known else f"{', '.join(clients)} still writes here"
     return f"; {evidence}, and the server is {how_read_only(work.session.unbound_accounts())}"
+
+
+def _require_bound(work: AnyWork, start: Operations) -> None:
+    """Raise `StillWritten`, and leave the lock to its keeper, if a client writes despite `tx_read_only`.
+
+    The IO thread is started in any case: the commits of the primary may wait for it.
+    """
+    _lock_out(work)
+    with suppress(StepFailed):  # The start of both threads reports the error.
+        work.send_all([altered(both, threads=Threads.IO) for both in start if isinstance(both, StartReplica)])
+    if overriding := _still_writing(work):
+        if not is_applying(work.read()):  # An applier cannot be stopped under this session's lock.
+            keep_read_lock(work)
+        work.send(SetReadLock(False), work.limits.fence_statement)
+        raise StillWritten(
+            f"{', '.join(overriding)} overrides tx_read_only, so the server stays locked and applies nothing:"
+            f" point that client at the primary, then run `primacy rejoin {work.instance.key}`"
+        )
 
 
 def _lock_out_on_failure(work: AnyWork, follow: Callable[[], StepResult]) -> StepResult:
@@ -276,6 +298,8 @@ def _still_writing(work: AnyWork) -> tuple[str, ...]:
     for _ in polls(WATCH):
         if waiting := work.session.waiting_writers():
             return waiting
+        if work.session.has_refused_writes():
+            return (_UNNAMED,)
     return ()
 
 

@@ -84,13 +84,19 @@ _INIT_APPLIER: Final = "'SET GLOBAL tx_read_only = OFF, SESSION tx_read_only = O
 LOCK_KEEPER: Final = "IS_USED_LOCK('primacy.fence')"
 """The connection ID of the session that runs `KEEP_READ_LOCK`, once it has the lock; NULL if there is none."""
 _IS_FENCED: Final = "@@GLOBAL.read_only AND @@GLOBAL.tx_read_only"
+HAS_REFUSED_WRITES: Final = f"IS_USED_LOCK('primacy.refused') = {LOCK_KEEPER}"
+"""Whether that session has killed a writer within `REFUSALS_KEPT_S`."""
+REFUSALS_KEPT_S: Final = 15
 KEEP_READ_LOCK: Final = (
-    "BEGIN NOT ATOMIC FLUSH TABLES WITH READ LOCK; IF GET_LOCK('primacy.fence', 1) THEN"  # noqa: S608
+    "BEGIN NOT ATOMIC DECLARE refused_s BIGINT DEFAULT 0;"  # noqa: S608
+    " FLUSH TABLES WITH READ LOCK; IF GET_LOCK('primacy.fence', 1) THEN"
     f" BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; WHILE {_IS_FENCED} DO"
     " FOR found IN (SELECT id, user FROM information_schema.processlist WHERE state = 'Waiting for backup lock'"
     " AND user <> SUBSTRING_INDEX(USER(), '@', 1)) DO"
     " IF found.user = 'system user' THEN IF found.id > CONNECTION_ID() THEN KILL CONNECTION_ID(); END IF;"
-    f" ELSEIF {_IS_FENCED} THEN KILL found.id; END IF; END FOR;"
+    f" ELSEIF {_IS_FENCED} THEN DO IS_USED_LOCK('primacy.refused') IS NULL AND GET_LOCK('primacy.refused', 0);"
+    " SET refused_s = UNIX_TIMESTAMP(); KILL found.id; END IF; END FOR;"
+    f" DO UNIX_TIMESTAMP() > refused_s + {REFUSALS_KEPT_S} AND RELEASE_LOCK('primacy.refused');"
     " DO SLEEP(0.2); END WHILE; END; END IF; KILL CONNECTION_ID(); END"
 )
 """Holds the global read lock until `read_only` or `tx_read_only` is off, or an applier that was started later needs it.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import uuid
 from dataclasses import replace
 from functools import partial
 
@@ -12,6 +13,7 @@ import pytest
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.runtime.clock import utc_now
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
@@ -86,13 +88,24 @@ async def test_client_that_overrides_tx_read_only_loses_nothing_in_a_switchover(
             await eventually(lambda: application.count, within=10)
             finished = await world.switch_over(Terms(key_of(r1)))
             await tries_again(application)
+            rejoin = replace(new_recovery(key_of(p), 7, RecoveryKind.REJOIN), successor=key_of(r1))
+            await world.look()
+            assert "overrides tx_read_only" in (await world.execute(rejoin)).error
+            await tries_again(application)
         assert await has_all(r1, acknowledged([application]))
         assert finished.state is RecoveryState.SUCCEEDED_WITH_LOSSES, told(finished)
         assert "read_only does not apply to app@127.0.0.1" in step_text(finished, StepKind.PREFLIGHT, p)
         assert "app@127.0.0.1 overrides tx_read_only" in step_text(finished, StepKind.REPOINT, p)
 
         await insert(r1, 1)
-        await p.execute("SET GLOBAL tx_read_only = OFF")
+
+        async def rejoins() -> bool:
+            await world.look()
+            return (
+                await world.execute(replace(rejoin, recovery_id=str(uuid.uuid4())))
+            ).state is RecoveryState.SUCCEEDED
+
+        await eventually(rejoins, within=REFUSALS_KEPT_S + 15)
         await eventually(partial(has_all, p, {1}), within=10)
     finally:
         world.executor.stop()

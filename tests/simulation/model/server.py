@@ -96,6 +96,8 @@ class Server:
         has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
         gate_until_s: Until then its agent refuses all new connections except those of primacy.
+        lock_keeper: The session of `KeepReadLock`.
+        refused_s: When that session last killed a writer.
         copies: For each copy that has replaced its data, whether it was complete.
         offer: The transactions that its agent serves for a rescue.
         process_id: Counts its starts.
@@ -135,6 +137,7 @@ class Server:
     variables: Variables = field(default_factory=Variables)
     rescue: Rescue | None = None
     lock_keeper: Session | None = None
+    refused_s: float = 0.0
     copies: list[bool] = field(default_factory=list)
     connection_ids: Iterator[int] = field(default_factory=lambda: itertools.count(1))
     sessions: list[Session] = field(default_factory=list)
@@ -266,10 +269,11 @@ class Server:
 
         await self.take_read_lock(keeper)
         if self.lock_keeper is None:
-            self.lock_keeper = keeper
+            self.lock_keeper, self.refused_s = keeper, 0.0
             while is_fenced():
                 await self.world.until(lambda: not is_fenced() or (self.runs and writers()))
                 for writer in writers() if is_fenced() else ():
+                    self.refused_s = self.world.now_s
                     writer.kill()
             self.lock_keeper = None
         keeper.close()

@@ -57,6 +57,7 @@ class MysqlSession(SqlSession):
     lock_holders = queries.lock_holders
     is_locked = queries.is_locked
     lock_keeper = queries.lock_keeper
+    has_refused_writes = queries.has_refused_writes
     waiting_writers = queries.waiting_writers
     missing_privileges = queries.missing_privileges
     unbound_accounts = queries.unbound_accounts

@@ -36,6 +36,7 @@ from services.shared.mysql.privileges import Task, may_install_plugins
 from services.shared.mysql.process import process_of, select_process
 from services.shared.mysql.read_only import (
     BINDS_ADMINISTRATORS,
+    HAS_REFUSED_WRITES,
     LOCK_KEEPER,
     exempting_privilege,
     read_only_of,
@@ -273,6 +274,10 @@ def lock_keeper(session: SqlSession) -> int | None:
     """Return the connection ID of the session of `KeepReadLock`; None: there is none."""
     keeper = session.query(f"SELECT {LOCK_KEEPER} AS id")[0][0]["id"]
     return None if keeper is None else int(keeper)
+
+
+def has_refused_writes(session: SqlSession) -> bool:
+    return bool(session.query(f"SELECT {HAS_REFUSED_WRITES} AS refused")[0][0]["refused"])
 
 
 def privileged_clients(session: SqlSession) -> set[str]:
