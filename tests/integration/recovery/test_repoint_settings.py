@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from services.recovery.core.commands import ApplierCommand
-from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.model.step import StepState
+from services.recovery.core.plan.steps import repoint_step
 from services.shared.topology.server import Flavor
 from tests.support.lab import Fleet, Lab, LabInstance
 from tests.support.recovery.fakes import FakeLease
@@ -85,9 +86,10 @@ async def test_repoint_changes_nothing_but_the_source(lab: Lab, topology: str, f
         snapshot = await snapshot_of(executor, tuple(fleet))
         for replica in fleet.replicas[1:]:
             before = await shown(replica)
-            step = Step(1, StepKind.REPOINT, key_of(replica), source=key_of(fleet["r1"]))
-            recovery = replace(RECOVERY, failed=key_of(fleet["p"]))
-            command = ApplierCommand(step, recovery, snapshot.instances[key_of(replica)])
+            known, failed = snapshot.instances[key_of(replica)], key_of(fleet["p"])
+            step = repoint_step(known, failed, key_of(fleet["r1"]), successor=failed)
+            recovery = replace(RECOVERY, failed=failed)
+            command = ApplierCommand(step, recovery, known)
             result = await executor.execute(command, FakeLease(7).guard())
             assert (result.state, result.outcome) == (StepState.DONE, f"replicates from {key_of(fleet['r1'])}"), result
             assert await shown(replica) == before
