@@ -207,7 +207,6 @@ def fence_former(work: Work[FenceCommand]) -> StepResult:
     try:
         return replace(result, outcome=f"{result.outcome}{release_as_replica(work)}")
     except StillWritten as written:
-        keep_read_lock(work)
         return judged(work, replace(result, outcome=f"{result.outcome}; {written.error}", reading=work.read()))
 
 
@@ -267,11 +266,12 @@ def _require_bound(work: AnyWork, start: Operations) -> None:
     with suppress(StepFailed):  # The start of both threads reports the error.
         work.send_all([altered(both, threads=Threads.IO) for both in start if isinstance(both, StartReplica)])
     if overriding := _still_writing(work):
-        if not is_applying(work.read()):  # An applier cannot be stopped under this session's lock.
-            keep_read_lock(work)
+        # An applier cannot be stopped under this session's lock.
+        is_kept = not is_applying(work.read()) and keep_read_lock(work)
         work.send(SetReadLock(False), work.limits.fence_statement)
+        effect = "stays locked and applies nothing" if is_kept or keep_read_lock(work) else "could not be locked"
         raise StillWritten(
-            f"{', '.join(overriding)} overrides tx_read_only, so the server stays locked and applies nothing:"
+            f"{', '.join(overriding)} overrides tx_read_only, and the server {effect}:"
             f" point that client at the primary, then run `primacy rejoin {work.instance.key}`"
         )
 
