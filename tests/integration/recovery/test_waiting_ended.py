@@ -119,6 +119,8 @@ async def cancelled_while_it_copies(node_state: LabWorld, fleet: Fleet) -> None:
     run = node_state.run(RecoveryMachine(recovery), FakeLease(7))
     going = await begun(node_state, run, StepKind.COPY)
     await eventually(lambda: node_state.executor.running(key_of(p)).startswith("CLONE"), within=20)
+    dropped = "SELECT 1 FROM performance_schema.clone_progress WHERE STAGE = 'DROP DATA' AND STATE <> 'Not Started'"
+    await eventually(lambda: p.query(dropped), within=20)  # Before that, its data would be unchanged.
     async with asyncio.timeout(30):
         await run.cancel("ada: not now")
         await going
