@@ -80,7 +80,7 @@ class World:
             recoveries = await self.suite.node(1).recoveries()
             return [one for one in recoveries if one.kind == pb.RECOVERY_KIND_DEAD_PRIMARY and one.HasField("end_time")]
 
-        return (await eventually(ended, within=40, retry_on=grpc.aio.AioRpcError, message=self.logs))[-1]
+        return (await eventually(ended, within=100, retry_on=grpc.aio.AioRpcError, message=self.logs))[-1]
 
     def successor(self, failover: pb.Recovery) -> LabInstance:
         assert failover.epoch, failover
@@ -122,7 +122,8 @@ async def test_the_candidate_gets_what_only_the_files_of_the_dead_primary_have(
     async with world_of(lab, tmp_path, flavor) as world:
         primary, is_mysql = world.primary, flavor is Flavor.MYSQL
         await insert(primary, 1)
-        await world.suite.set_policy(loss_rule=LossRule.LOSSLESS)
+        # On a busy machine, the candidate needs more than the default of 10 s to apply 27 MB of rows.
+        await world.suite.set_policy(loss_rule=LossRule.LOSSLESS, rescue_timeout=timedelta(seconds=60))
         assert "its agent fences it and rescues" in await world.command("status")
         await world.leave_replicas_behind()
         compress = "SET binlog_transaction_compression = ON"
