@@ -41,6 +41,8 @@ server, and a margin."""
 _FAILOVER_S: Final = 15.0
 _MOST_RECORDS: Final = 1500
 _COMMIT_S: Final = 12.0
+_GATED_S: Final = 55.0
+"""A gate opens a minute after the restart of its server, whether that is fenced or not."""
 _WRITING_S: Final = 3.0
 """A server that has acknowledged a write within this time counts as a writer."""
 _NOTICE_S: Final = 0.5
@@ -54,6 +56,8 @@ class _Promotion:
     lost: list[Write]
     replaced: Server | None
     process_id: int
+    gated_boot_id: int | None = None
+    """The start of that server's host, if its agent had closed the gate when the record was closed."""
     is_proven_lossless: bool = False
 
 
@@ -65,6 +69,7 @@ class Checker:
         is_allowed_to_act: The mode of the policy is `act`.
         violations: The first evidence of each kind.
         hands_off_count: Downtimes and switches with which an operator keeps primacy from acting now.
+        accepts_loss: An operator is running a command with `--accept-loss`.
         last_fault_s: When a fault last began or ended.
     """
 
@@ -75,6 +80,7 @@ class Checker:
     nodes: Sequence[Node] = ()
     violations: dict[Violation, str] = field(default_factory=dict)
     hands_off_count: int = 0
+    accepts_loss: bool = False
     last_fault_s: float = 0.0
     open_recoveries: dict[str, None] = field(default_factory=dict)
     _applied_index: int = 0
@@ -106,9 +112,15 @@ class Checker:
             cluster.owed.add(row)
         elif server is not cluster.rightful and server.origin is not Origin.PERSON and not server.is_shutting_down:
             for promotion in list(self._promotions.values())[-1:]:
-                is_same = (promotion.replaced, promotion.process_id) == (server, server.process_id)
-                if is_same and promotion.is_proven_lossless and row not in cluster.rightful.data.rows:
+                is_same = promotion.process_id == server.process_id
+                is_covered = promotion.replaced is server and (is_same or self._is_admitted_early(server, promotion))
+                if is_covered and promotion.is_proven_lossless and row not in cluster.rightful.data.rows:
                     self.violate(Violation.FALSE_NO_LOSS, f"{server} acknowledges a write after it was replaced")
+
+    def _is_admitted_early(self, server: Server, promotion: _Promotion) -> bool:
+        """Return whether primacy has opened the gate of a replaced primary that has restarted, and is not fenced."""
+        was_opened = promotion.gated_boot_id == server.boot_id and not server.gate_until_s
+        return was_opened and server.origin is Origin.START and self.world.now_s - server.start_s < _GATED_S
 
     def on_promoted_by_hand(self, server: Server) -> None:
         """Record the decision of a person, who thereby gives up what the server lacks."""
@@ -209,7 +221,7 @@ class Checker:
         cluster.strays = [stray for stray in cluster.strays if stray is not server]
         if primary.recovery_id:
             self._promotions[primary.recovery_id] = _Promotion(lost, replaced, replaced.process_id if replaced else 0)
-        elif rows := cluster.lacking_on(server):
+        elif not self.accepts_loss and (rows := cluster.lacking_on(server)):
             self.violate(Violation.SILENT_LOSS, f"{server} is published without {len(rows)} acknowledged writes")
         cluster.owed &= server.data.rows
 
@@ -224,6 +236,8 @@ class Checker:
         self.coverage.count_recovery(recovery)
         if promotion is not None and loss is not None and loss.state is not LossState.UNKNOWN:
             promotion.is_proven_lossless = loss.state is LossState.PROVEN_NONE
+            if promotion.replaced is not None and promotion.replaced.gate_until_s > self.world.now_s:
+                promotion.gated_boot_id = promotion.replaced.boot_id
             claimed = [write for write in promotion.lost if write.was_published and not write.in_shutdown]
             if unstated := len(claimed) - len(_among(claimed, loss.gtid_set)):
                 violation = Violation.FALSE_NO_LOSS if promotion.is_proven_lossless else Violation.LOSS_ABOVE_BOUND

@@ -140,7 +140,7 @@ MUTANTS: Final = (
         lambda scenario: (
             _is_mariadb(scenario)
             and scenario.layout.option_file is OptionFile.PER_ROLE
-            and "delay" in scenario.layout.topology  # Only a replica that is behind can follow the former primary.
+            and _has(scenario, Action.HANG_QUORUM)
             and _has(scenario, Action.KILL, Action.KILL_AHEAD)
             and scenario.events[0].hold_s is None
         ),

@@ -202,10 +202,12 @@ async def _follow_remedies(fleet: Fleet) -> None:
         fleet.checker.coverage.count("claims", "remedy")
         for line in commands:
             fleet.checker.on_fault()
+            fleet.checker.accepts_loss = "--accept-loss" in line
             is_accepted = await primacy.run(line)
             if is_accepted and gives_up_writes(remedies, line):
                 fleet.checker.on_loss_accepted()
             await _settle(fleet, _REMEDY_S if is_accepted else 1)
+            fleet.checker.accepts_loss = False
     if not _is_whole(fleet):
         world.note(f"remedies left: {' | '.join(await primacy.remedies())}")
 

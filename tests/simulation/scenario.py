@@ -227,7 +227,8 @@ def _return_of_primary(scenario: Scenario, chance: random.Random) -> Scenario:
     obstacles = (Action.RECOVERIES_OFF, Action.KILL_NODE, Action.HANG_QUORUM, Action.KILL)
     failure = weighted(chance, failures)
     failover_s = chance.uniform(0.5, 3) + (0 if failure in (Action.KILL, Action.KILL_AHEAD) else 8)
-    return_s, obstacle_s = sorted(chance.uniform(0.1, 6) for _ in range(2))
+    return_s = chance.uniform(0.1, 2)
+    obstacle_s = return_s + chance.uniform(0.5, 8)
     return replace(
         scenario,
         layout=replace(scenario.layout, privileged_clients=chance.random() < 0.5),
@@ -241,17 +242,14 @@ def _return_of_primary(scenario: Scenario, chance: random.Random) -> Scenario:
 
 
 def _power_cut_after_promotion(scenario: Scenario, chance: random.Random) -> Scenario:
-    """The power fails before the servers have synced their new roles."""
-    promotion = chance.choice((Action.SWITCHOVER, Action.KILL, Action.KILL_AHEAD))
-    return replace(
-        scenario,
-        layout=replace(scenario.layout, sync_binlog=int(chance.random() < 0.5)),
-        events=(
-            _event(chance, promotion, chance.uniform(0, 2), chance.choice((None, chance.uniform(0.5, 3)))),
-            _event(chance, Action.POWER_CUT, chance.uniform(0.5, 5), chance.uniform(0.1, 2)),
-        ),
-        last_pause_s=chance.uniform(2, 12),
-    )
+    """The power fails before the servers have synced their new roles; the nodes may need longer to return."""
+    action = chance.choice((Action.SWITCHOVER, Action.KILL, Action.KILL_AHEAD))
+    layout = replace(scenario.layout, sync_binlog=int(chance.random() < 0.5))
+    promotion = _event(chance, action, chance.uniform(0, 2), chance.choice((None, chance.uniform(0.5, 3))))
+    power_cut = _event(chance, Action.POWER_CUT, chance.uniform(0.5, 5), chance.uniform(0.1, 2))
+    last_pause_s = chance.uniform(2, 12)
+    delay = [_event(chance, Action.HANG_QUORUM, 0.01)] if chance.random() < 0.5 else []
+    return replace(scenario, layout=layout, events=(promotion, power_cut, *delay), last_pause_s=last_pause_s)
 
 
 def _draw_freely(seed: int) -> Scenario:

@@ -123,8 +123,8 @@ def alternatives(remedy: str) -> list[tuple[str, ...]]:
 def gives_up_writes(remedies: Sequence[str], line: str) -> bool:
     """Return whether a command is advised with the statement that it gives up what the published primary lacks."""
     texts = (text for remedy in remedies for text in _ALTERNATIVES.split(remedy) if f"`primacy {line}`" in text)
-    # An adoption changes the primary, and its record must state the loss.
-    return not line.startswith("adopt") and any(_GIVES_UP.search(text) for text in texts)
+    # A command with this option gives up what the next primary lacks.
+    return "--accept-loss" not in line and any(_GIVES_UP.search(text) for text in texts)
 
 
 class Workstation:
