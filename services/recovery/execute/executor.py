@@ -40,6 +40,7 @@ from services.recovery.execute.adapter import Adapter, Threads
 from services.recovery.execute.applier import drain_relay_log
 from services.recovery.execute.commits import why_no_commits
 from services.recovery.execute.configure import configure
+from services.recovery.execute.fence import is_still_stalled
 from services.recovery.execute.interpreter import change
 from services.recovery.execute.promotion import detach, make_writable, promote, semi_sync
 from services.recovery.execute.rejoin import attach
@@ -191,6 +192,8 @@ class StepExecutor:
             if planned is not None:
                 self._lock_out(session, *planned)
             state = session.read_server(instance)
+            if state.stalled and not is_still_stalled(session, state):
+                state = replace(state, commit_wait=None)  # Its lock-out keeps discovery from seeing that.
         except MysqlError as error:
             session.close()
             return unreadable(instance, describe(error))

@@ -39,6 +39,7 @@ from services.recovery.core.operations import (
     SetReadOnly,
     SetSemiSync,
 )
+from services.recovery.execute.session import Session
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -51,6 +52,7 @@ from services.recovery.execute.waiting import polls
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.own_writes import own_position
 from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, WaitCause
 
 WATCH: Final = timedelta(milliseconds=500)
@@ -65,7 +67,7 @@ _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 
 def fence(work: AnyWork) -> StepResult:
     """Make a former primary read-only, kill application sessions, and read the server."""
-    if work.instance.stalled and _is_still_stalled(work):
+    if is_still_stalled(work.session, work.instance):
         return _lock_out(work)
     # Not the operations of the step: a server may never have been read, or have restarted with other settings.
     current = work.instance if work.session.dialect.mariadb else work.session.read_semi_sync(work.instance)
@@ -103,11 +105,14 @@ def judged(work: AnyWork, fenced: FenceResult) -> FenceResult:
     return FenceResult(work.number, StepState.FAILED, error=error, reading=reading, still_written=True, refused=True)
 
 
-def _is_still_stalled(work: AnyWork) -> bool:
-    known = work.instance.commit_wait
-    if work.session.dialect.mariadb and known is not None and known.cause is WaitCause.DISK_FULL:
+def is_still_stalled(session: Session, instance: Instance) -> bool:
+    """Return whether a server that was last seen with commits that wait for its disk still has them."""
+    if not instance.stalled:
+        return False
+    known = instance.commit_wait
+    if session.dialect.mariadb and known is not None and known.cause is WaitCause.DISK_FULL:
         return True  # A kill ends the wait for space, but the ordinary fence would still fail.
-    cause = work.session.wait_cause()
+    cause = session.wait_cause()
     return cause is not None and (cause.is_failure or cause is WaitCause.UNKNOWN)
 
 
