@@ -88,12 +88,8 @@ class RecoveryNode:
         )
         policy = self.policies.planning(situation.cluster_id)
         member = self.state.member_at(situation.cluster_id, failed)
-        return replace(
-            situation,
-            policy=policy,
-            former_primaries=self.state.former_primaries(situation.cluster_id),
-            failed_uuid=member.server_uuid if member is not None else "",
-        )
+        former_primaries = self.state.former_primaries(situation.cluster_id)
+        return replace(situation, policy=policy, former_primaries=former_primaries).about(member)
 
     async def publish(
         self,

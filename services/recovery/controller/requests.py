@@ -389,7 +389,7 @@ class Requests:
             entry.endpoint if entry is not None else None,
             policy=planning,
             former_primaries=self._state.former_primaries(instance.cluster_id),
-            member_uuid=self._node.situation(instance.key).failed_uuid,
+            member=self._state.member_at(instance.cluster_id, instance.key),
         )
         for group in affected(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))

@@ -254,7 +254,8 @@ class RecoveryRunner:
                 self._rollback.set_exception(LeaseLost("the recovery ended before it could be cancelled"))
         if stopped is not None:  # Before Python 3.11.4, `except*` wraps what its block raises in another group.
             raise stopped
-        recovery, notes = self._machine.recovery, notes_of_end(self._record_of_cluster, self._machine.run)
+        recovery = self._machine.recovery
+        notes = notes_of_end(self._first_record, self._record_of_cluster, self._machine.run)
         record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))
         state = self._node.state
         if state.member_at(recovery.cluster_id, recovery.failed) is None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import uuid
 from pathlib import Path
 from typing import Final
@@ -22,6 +21,7 @@ from tests.support.command_line import primacy
 from tests.support.eventually import eventually
 from tests.support.lab import Flavor, Lab, LabInstance
 from tests.support.lab.replication import replicate
+from tests.support.operator import Operator
 from tests.support.outcome import source_of, writable
 from tests.support.recovery.writers import writers
 from tests.support.suite import Suite, SuiteNode
@@ -62,21 +62,25 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
 
         await suite.set_policy(rejoin_automatically=False)
         p.kill()
-        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
-        # Uptime has whole seconds: after a faster restart it may count as the same process, which is always fenced.
-        await eventually(lambda: time.time() > failover.start_time.seconds + 3, within=10)
+        await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
+        await p.start("--read-only=ON")
+        await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
+        p.kill()  # The fence ends with the process; the server keeps the role `fenced`.
         await p.start("--read-only=ON")
         before = await probe(node, p)
         await p.execute("FLUSH PRIVILEGES", "FLUSH TABLES")
         after = await probe(node, p)
         assert after.executed_gtid_set != before.executed_gtid_set
         assert not after.takes_writes
-        assert len(await node.recoveries()) == 1
+        assert len(await node.recoveries()) == 2
+
+        async def is_fenced_again() -> bool:
+            states = [record.state for record in await node.recoveries()]
+            return states.count(recovery_pb2.Recovery.STATE_SUCCEEDED) == 3
 
         await p.execute("INSERT INTO app.writes (id) VALUES (0)")
         with writers(p, pairs=1, pause_s=0.02):
-            fence = await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
-            assert fence.state == recovery_pb2.Recovery.STATE_SUCCEEDED, fence
+            await eventually(is_fenced_again, within=30, message=suite.logs)
             assert not (await probe(node, p)).takes_writes
         with p.connect() as connection, pytest.raises(pymysql.err.OperationalError, match="READ ONLY"):
             connection.cursor().execute("INSERT INTO app.writes (id) VALUES (-1)")
@@ -160,7 +164,7 @@ async def test_replica_that_was_promoted_by_hand_is_reported_and_the_primary_sta
 
 @pytest.mark.mysql
 @pytest.mark.parametrize("reset", [(), ("RESET REPLICA ALL",)], ids=["stopped", "reset"])
-async def test_remedy_publishes_the_replica_of_a_pair_that_was_promoted_by_hand(
+async def test_replica_of_a_pair_that_was_promoted_by_hand_is_adopted_while_recoveries_are_off(
     lab: Lab, tmp_path: Path, reset: tuple[str, ...]
 ) -> None:
     fleet = await lab.deploy("p -> r1")
@@ -174,13 +178,10 @@ async def test_remedy_publishes_the_replica_of_a_pair_that_was_promoted_by_hand(
         await node.registry.SetSetting(off, timeout=10)
         p.kill()
         await r1.execute("STOP REPLICA", *reset, "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
-        writer = await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
-        assert f"primacy failover {p.endpoint} --to {r1.endpoint}" in str(writer)
+        await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
 
-        request = recovery_pb2.StartFailoverRequest(cluster=p.endpoint, target=endpoint(r1))
-        await node.recovery.StartFailover(request, timeout=20)
-        failover = await ended(suite, recovery_pb2.RECOVERY_KIND_FORCED_TAKEOVER, p)
-        assert r1.endpoint in await node.primaries(), failover
+        await Operator(suite, fleet).run("adopt {r1}")
+        assert r1.endpoint in await node.primaries()
 
 
 @pytest.mark.mysql

@@ -16,6 +16,7 @@ from services.recovery.core.model.change import (
     LeftOut,
     Refused,
 )
+from services.recovery.core.model.member import Member
 from services.recovery.core.model.step import Step, numbered
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.situation import silence
@@ -64,7 +65,8 @@ class ChangeContext:
     Attributes:
         snapshot: The topology, with new readings of the relevant servers.
         primary: The primary of the cluster, from the directory; None = not known.
-        former_primaries, member_uuid: As `former_primaries` and `failed_uuid` of `Situation`.
+        former_primaries: As in `Situation`.
+        member: The member that the record of the cluster has at the address of the instance.
     """
 
     snapshot: TopologySnapshot
@@ -73,7 +75,7 @@ class ChangeContext:
     details: ServerDetails = field(default_factory=ServerDetails)
     policy: PlanningPolicy = DEFAULT_POLICY
     former_primaries: frozenset[InstanceKey] | None = frozenset()
-    member_uuid: str = ""
+    member: Member | None = None
 
     @property
     def instance(self) -> Instance:

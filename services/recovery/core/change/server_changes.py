@@ -200,8 +200,7 @@ def _situation(context: ChangeContext, instance: Instance) -> Situation:
         now,
         context.policy,
         former_primaries=context.former_primaries,
-        failed_uuid=context.member_uuid,
-    )
+    ).about(context.member)
 
 
 def _check_only_writer(context: ChangeContext, instance: Instance) -> None:

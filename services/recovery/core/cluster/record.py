@@ -119,11 +119,17 @@ def notes_of_publication(
     return notes
 
 
-def notes_of_end(record: PublishedPrimary | None, run: Run) -> list[Member]:
-    """Return the roles that the steps of a recovery have established, and the back-off of its server."""
+def notes_of_end(before: PublishedPrimary | None, record: PublishedPrimary | None, run: Run) -> list[Member]:
+    """Return the roles that the steps of a recovery have established, and the back-off of its server.
+
+    Args:
+        before: As for `notes_of_steps`.
+        record: As this node knows it now, which may be without the notes of the last steps.
+    """
     if record is None:
         return []
-    notes = {member.server_uuid: member for member in _roles_at_end(record, run) if member.server_uuid}
+    of_steps = notes_of_steps(before, run, run.recovery.steps) if run.recovery.kind.attaches else []
+    notes = {member.server_uuid: member for member in (*of_steps, *_roles_at_end(record, run)) if member.server_uuid}
     subject = member_at(record, run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)

@@ -22,6 +22,7 @@ from services.recovery.core.positions import (
     applied_all,
     by_position,
     channel_from,
+    common,
     executed,
     held,
     missing,
@@ -101,9 +102,20 @@ def abandoned(situation: Situation, target: Instance) -> dict[InstanceKey, GtidS
         for member in cluster
         if member.key != target.key and member.reading.last_check_valid
     }
+    if target.key == primary.key:  # It may also have lost what it had inherited from earlier primaries.
+        lacking = {holder: lost or _lost_of_record(situation, target, holder) for holder, lost in lacking.items()}
     if primary.stalled and shows_waiting_commits(situation):
         lacking.pop(primary.key, None)
     return {holder: transactions for holder, transactions in lacking.items() if transactions}
+
+
+def _lost_of_record(situation: Situation, primary: Instance, holder: InstanceKey) -> GtidSet | None:
+    """Return what the record says that the primary had, and a member has, but the primary has no longer."""
+    had = executed(replace(primary, executed_gtid_set=situation.recorded_position))
+    kept = received(instance_of(situation.snapshot, holder), primary.key)
+    if not had or not kept or type(had) is not type(kept):
+        return None
+    return common(without(had, executed(primary)), kept)
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
