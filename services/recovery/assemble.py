@@ -256,7 +256,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         def add_servicers(server: grpc.aio.Server) -> None:
             topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
             recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
-            declarations = Declarations(node, app.requests, consensus, DiscoveryClient(discovery))
+            declarations = Declarations(app, consensus, DiscoveryClient(discovery))
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(HealthServicer(health, node_state.cluster_of), server)

@@ -73,7 +73,9 @@ async def resume(
 
     Exit code 1 if several members are writable, or if the new primary lacks transactions of another member.
     """
-    request = pb.ResumeClusterRequest(cluster=cluster, accept_loss=accept_loss, reason=reason, validate_only=plan)
+    request = pb.ResumeClusterRequest(
+        cluster=cluster, accept_loss=accept_loss, owner=requester(), reason=reason, validate_only=plan
+    )
     await _declare(session, request)
 
 

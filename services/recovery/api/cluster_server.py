@@ -38,9 +38,9 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         return pb.PauseClusterResponse(declaration=_to_proto(outcome))
 
     async def ResumeCluster(self, request: pb.ResumeClusterRequest, context: Any) -> pb.ResumeClusterResponse:
-        fields_from_request(request, "cluster")
+        owner = _owner(fields_from_request(request, "cluster")["owner"])
         outcome = await self._declarations.resume(
-            request.cluster, accept_loss=request.accept_loss, dry_run=request.validate_only
+            request.cluster, owner, accept_loss=request.accept_loss, dry_run=request.validate_only
         )
         return pb.ResumeClusterResponse(declaration=_to_proto(outcome))
 

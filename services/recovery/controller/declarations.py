@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.controller.node import RecoveryNode
-from services.recovery.controller.requests import Requests
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.controller.new_recoveries import adoption
 from services.recovery.core.cluster import declarations
 from services.recovery.core.cluster.declarations import Declaration
 from services.recovery.core.cluster.registry_gates import moment
@@ -27,6 +27,7 @@ from services.shared.runtime.errors import (
     EpochChanged,
     InstanceUnknown,
     RecordChanged,
+    StaleFencingToken,
 )
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance, endpoint_in
@@ -53,10 +54,10 @@ class Declarations:
     `ClusterUnknown`, `InstanceUnknown` or `DeclarationRefused`; those that change roles also `RecoveryOpen`.
     """
 
-    def __init__(self, node: RecoveryNode, requests: Requests, store: ClusterStore, monitoring: Monitoring) -> None:
-        self._node = node
-        self._state = node.state
-        self._requests = requests
+    def __init__(self, app: RecoveryApp, store: ClusterStore, monitoring: Monitoring) -> None:
+        self._app = app
+        self._node = app.node
+        self._state = app.node.state
         self._store = store
         self._monitoring = monitoring
 
@@ -71,14 +72,14 @@ class Declarations:
 
         return await self._repeating(attempt)
 
-    async def resume(self, cluster: str, *, accept_loss: bool, dry_run: bool) -> Outcome:
+    async def resume(self, cluster: str, owner: str, *, accept_loss: bool, dry_run: bool) -> Outcome:
         async def attempt() -> Outcome:
             record = self._idle(self._record(cluster))
             if not record.is_paused(utc_now()):
                 return Outcome(record.cluster_id, Declaration(("the cluster is not paused",)), record)
             declaration = declarations.resumption(record, await self._read(record))
             _require_acceptance(declaration, accepted=accept_loss or dry_run)
-            return await self._apply(record, declaration, dry_run=dry_run)
+            return await self._apply(record, declaration, owner, dry_run=dry_run)
 
         return await self._repeating(attempt)
 
@@ -106,9 +107,9 @@ class Declarations:
             _require_acceptance(declaration, accepted=accept_loss or dry_run, stopped=stopped)
             rivals = [other.key for other in servers if other.leads and other.key not in (server.key, *stopped)]
             if dry_run or declaration.primary is None or not rivals:
-                return await self._apply(record, declaration, dry_run=dry_run)
+                return await self._apply(record, declaration, owner, dry_run=dry_run)
             for rival in rivals:
-                change = await self._requests.change(ChangeRequest(ChangeKind.SET_READ_ONLY, rival, owner=owner))
+                change = await self._app.requests.change(ChangeRequest(ChangeKind.SET_READ_ONLY, rival, owner=owner))
                 if not change.state.promoted:
                     raise DeclarationRefused(f"{rival} could not be made read-only: {change.error}")
                 stopped.append(rival)
@@ -214,21 +215,23 @@ class Declarations:
                 running = self._state.records.get(error.recovery_id) if isinstance(error, RecoveryOpen) else None
                 if utc_now() > deadline or (running is not None and running.recovery.started_by != AUTOMATIC):
                     raise
-            except (JournalUnavailable, JournalRefused) as error:
+            except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
                 raise DependencyUnavailable("consensus", str(error)) from None
             await asyncio.sleep(_AGAIN_S)
 
-    async def _apply(self, record: PublishedPrimary, declaration: Declaration, *, dry_run: bool) -> Outcome:
+    async def _apply(
+        self, record: PublishedPrimary, declaration: Declaration, owner: str = "", *, dry_run: bool
+    ) -> Outcome:
         if dry_run:
             return Outcome(record.cluster_id, declaration)
         update, successor = declaration.update, declaration.primary
         if successor is not None:
-            self._require_unchanged(record)
+            recovery = replace(
+                adoption(self._node, record, successor, declaration.loss, owner), fencing_token=self._token()
+            )
             entry = replace(record, endpoint=successor.key, server_uuid=successor.server_uuid)
-            published = await self._node.publish(str(new_uuid()), self._token(), entry, notes=update.notes)
-            if published.server_uuid != successor.server_uuid:
-                raise EpochChanged(published.epoch, record.epoch)
-            record, update = published, replace(update, notes=())
+            await self._app.publish_adopted(recovery, entry, update.notes)
+            record, update = self._state.primaries[record.cluster_id], replace(update, notes=())
         if update != RecordUpdate():
             record = await self._store.update_cluster(self._token(), record, update)
             self._state.change_primaries([record], first=False)

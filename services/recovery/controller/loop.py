@@ -71,6 +71,7 @@ class RecoveryApp:
         self._changed = asyncio.Event()
         self._recoveries = Recoveries(node, self.consider)
         self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries, self._report_drift)
+        self.publish_adopted = self._recoveries.publish_adopted
         self.side_effects = self._recoveries.side_effects
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()

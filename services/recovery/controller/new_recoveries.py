@@ -13,7 +13,7 @@ from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState, PublishedPrimary
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Record, Recovery, Terms
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.situation import instance_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
@@ -62,6 +62,30 @@ def requested_recovery(
         detect_time=None,
         terms=terms,
         **origin,
+    )
+
+
+def adoption(node: RecoveryNode, record: PublishedPrimary, successor: Instance, loss: Loss, owner: str) -> Recovery:
+    """Return a forced failover whose promotion an operator has already made."""
+    now, outcome = utc_now(), "promoted by hand, and declared the primary by an operator"
+    return _new(
+        node,
+        RecoveryKind.FORCED_TAKEOVER,
+        record.cluster_id,
+        record.endpoint,
+        started_by=owner,
+        cluster_alias=record.alias,
+        failed_server_uuid=record.server_uuid,
+        successor=successor.key,
+        successor_server_uuid=successor.server_uuid,
+        loss=loss,
+        detect_time=None,
+        terms=Terms(successor.key, skip_hooks=True),
+        steps=tuple(
+            Step(number, kind, successor.key, state=StepState.DONE, start_time=now, outcome=outcome)
+            for number, kind in enumerate((StepKind.CHOOSE, StepKind.PROMOTE), start=1)
+        ),
+        expected_version=record.version,
     )
 
 

@@ -23,6 +23,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine, SideEffects
 from services.recovery.core.hooks import HookPoint
 from services.recovery.core.model.errors import LeaseLost, RecoveryForbidden, RecoveryOpen
+from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Record, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
@@ -33,6 +34,7 @@ from services.shared.registry.policy import Mode
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
 from services.shared.runtime.logs import log_with
+from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import continue_trace
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -177,6 +179,31 @@ class Recoveries:
         except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
+
+    async def publish_adopted(self, recovery: Recovery, primary: PublishedPrimary, notes: Sequence[Member]) -> None:
+        """Publish a server that an operator has promoted, with a record in the journal that states the loss.
+
+        If this is interrupted, the record is continued like any failover after its promotion.
+
+        Raises:
+            RecoveryOpen, RecordChanged: Nothing was done.
+            JournalUnavailable, JournalRefused, StaleFencingToken: It may have been registered.
+        """
+        node, result = self._node, asyncio.get_running_loop().create_future()
+
+        async def work() -> None:
+            node.state.note_record(await node.consensus.register(recovery, recovery.steps, NO_BLOCK, 0))
+            published = await node.publish(
+                str(new_uuid()), recovery.fencing_token, primary, recovery.recovery_id, notes
+            )
+            ended = replace(recovery, state=RecoveryState.SUCCEEDED, epoch=published.epoch, end_time=utc_now())
+            node.state.note_record(await node.consensus.close(ended))
+            if not result.done():
+                result.set_result(None)
+
+        if not self.start(recovery.cluster_id, work, result, even_if_resting=True):
+            raise RecoveryOpen(recovery.cluster_id, "about to be registered")
+        await result
 
     async def _end_attachment(self, failover: Recovery) -> None:
         """Cancel a rejoin or a rebuild that blocks a requested failover, and wait for its end."""

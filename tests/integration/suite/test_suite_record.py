@@ -54,12 +54,16 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
         await fleet["b"].execute("STOP REPLICA")
         await fleet["p"].execute("CREATE DATABASE only_on_p")
 
-        assert f"given up on {fleet['p'].endpoint}" in await operator.run("adopt {a} --plan")
+        planned = await operator.run("adopt {a} --plan")
+        assert f"given up on {fleet['p'].endpoint}" in planned
         assert "nothing was changed; --accept-loss" in await operator.run("adopt {a}", code=1)
         assert not await is_read_only(fleet["p"])
 
         await operator.run("adopt {a} --accept-loss")
         assert await is_read_only(fleet["p"])
+        (adopted,) = (recovery for recovery in await suite.node(1).recoveries() if recovery.epoch == 2)
+        assert (adopted.successor, adopted.loss.state) == (fleet["a"].endpoint, adopted.loss.STATE_BOUNDED)
+        assert adopted.loss.gtid_set in planned
         await operator.await_roles("shop", {"p": "diverged", "a": "primary", "b": "replica"})
         assert await fleet["p"].query("SHOW DATABASES LIKE 'only_on_p'")
 
@@ -138,3 +142,20 @@ async def test_co_primaries_exchange_their_roles_and_stay_a_pair(lab: Lab, tmp_p
             assert await is_pair()
             listed = (await operator.run("members shop")).splitlines()
             assert [row.split()[0] for row in listed if "co-primary" in row] == [fleet[passive].endpoint]
+
+
+async def test_cluster_that_has_healed_is_failed_over_again(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a", semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        fleet["p"].kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
+        await fleet["p"].start()
+        await operator.await_roles("shop", {"p": "replica", "a": "primary"})
+
+        async def is_lifted() -> bool:
+            return any(recovery.acknowledgement.owner == "primacy" for recovery in await node.recoveries())
+
+        await eventually(is_lifted, within=100, message=suite.logs)
+        fleet["a"].kill()
+        await operator.await_roles("shop", {"p": "primary", "a": "deposed"})

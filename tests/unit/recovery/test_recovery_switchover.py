@@ -451,3 +451,25 @@ def test_without_gtid_a_replica_may_lag_as_long_as_somebody_wants_to_wait() -> N
     fleet = fleet_without_gtid(lag=timedelta(seconds=15))
     finished = run(fleet, replace(TO_A, catch_up_timeout=timedelta(seconds=30)))
     assert finished.state is RecoveryState.SUCCEEDED, finished.error
+
+
+def pair(**partner: Any) -> FakeFleet:
+    """Return a fleet in which the primary also replicates from `a`."""
+    back = healthy("p", source=key("a"), source_uuid="", received_gtid_set="").channels
+    return FakeFleet(primary(reading=READ, channels=back), healthy("a", **partner), healthy("b"))
+
+
+def test_co_primaries_exchange_their_roles_and_keep_their_channels() -> None:
+    fleet = pair()
+    assert run(fleet, Terms()).state is RecoveryState.SUCCEEDED
+    servers = {name: fleet.servers[key(name)] for name in "pab"}
+    assert {name: (server.read_only, server.sources) for name, server in servers.items()} == {
+        "p": (True, (key("a"),)),
+        "a": (False, (P,)),
+        "b": (True, (key("a"),)),
+    }
+
+
+def test_co_primary_is_replaced_only_by_its_passive_partner() -> None:
+    assert "has the co-primary a:3306" in run(pair(), Terms(target=key("b"))).error
+    assert "may take writes too" in run(pair(read_only=False, super_read_only=False)).error

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.member import Member, RecordUpdate, Role
+from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.topology.channel import ThreadState
@@ -32,6 +33,18 @@ class Declaration:
     update: RecordUpdate = field(default_factory=RecordUpdate)
     primary: Instance | None = None
     abandoned: dict[InstanceKey, str] = field(default_factory=dict)
+
+    @property
+    def loss(self) -> Loss:
+        """The loss of the new primary, for the journal."""
+        if unread := ", ".join(str(key) for key, gtid_set in self.abandoned.items() if not gtid_set):
+            return Loss(LossState.UNKNOWN, proof=f"{unread} could not be compared; an operator has accepted that")
+        if not self.abandoned:
+            return Loss(
+                LossState.PROVEN_NONE, proof="the old primary is read-only, and has nothing that the new one lacks"
+            )
+        proof = f"the new primary lacks these of {', '.join(map(str, self.abandoned))}; an operator has accepted that"
+        return Loss(LossState.BOUNDED, ",".join(dict.fromkeys(self.abandoned.values())), proof)
 
 
 def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declaration:
