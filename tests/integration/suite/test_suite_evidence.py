@@ -65,7 +65,7 @@ async def test_former_primary_is_fenced_when_a_privileged_account_writes_despite
         await ended(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)
         await p.start("--read-only=ON")
         await ended(suite, recovery_pb2.RECOVERY_KIND_FORMER_PRIMARY, p)
-        p.kill()  # The fence ends with the process; the server keeps the role `fenced`.
+        await p.shutdown()  # The fence ends with the process; the server keeps the role `fenced`.
         await p.start("--read-only=ON")
         before = await probe(node, p)
         await p.execute("FLUSH PRIVILEGES", "FLUSH TABLES")
@@ -180,7 +180,7 @@ async def test_replica_of_a_pair_that_was_promoted_by_hand_is_adopted_while_reco
         await r1.execute("STOP REPLICA", *reset, "SET GLOBAL read_only = OFF", "INSERT INTO app.writes (id) VALUES (1)")
         await finding_of(node, r1, analysis_pb2.FINDING_KIND_UNPUBLISHED_WRITER)
 
-        await Operator(suite, fleet).run("adopt {r1}")
+        await Operator(suite, fleet).run("adopt {r1} --accept-loss")
         assert r1.endpoint in await node.primaries()
 
 
