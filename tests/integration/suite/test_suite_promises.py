@@ -37,7 +37,9 @@ async def test_strict_failover_halfway_through_an_upgrade(
         assert (done.code, "warning" in done.out) == (0, False), done.out + done.err
         await cluster.protected(p, new, old)
         await old.execute("STOP REPLICA IO_THREAD")
-        await p.execute("CREATE TABLE app.later (name VARCHAR(9) PRIMARY KEY)", "INSERT INTO app.later VALUES ('a')")
+        await p.execute(
+            "CREATE TABLE app.later (name VARCHAR(9) PRIMARY KEY) CHARSET latin1", "INSERT INTO app.later VALUES ('a')"
+        )
         await insert(p, 1)
 
         p.kill()

@@ -22,7 +22,7 @@ from services.recovery.core.candidates.eligibility import (
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import backlog, missing, received_position, union_all
+from services.recovery.core.positions import backlog, missing, received_position, union, union_all, without
 from services.recovery.core.replicate_from import binlog_format_rank, configured_delay, has_filters
 from services.recovery.core.situation import read_from
 from services.shared.mysql.gtid import GtidSet
@@ -30,6 +30,9 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 
 PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
+
+_Lacking = Mapping[InstanceKey, GtidSet]
+"""The transactions that other replicas have received, by the replica that lacks them."""
 
 
 class _Cost(NamedTuple):
@@ -89,7 +92,8 @@ def choose(
             for replica in cluster.replicas
             if replica.key in overridden and replica.key not in excluded and not cluster.policy.banned(replica)
         ]
-    bounds = {replica.key: _least_cost(cluster, replica) for replica in (*cluster.replicas, *candidates)}
+    servers = {replica.key: replica for replica in (*cluster.replicas, *candidates)}
+    bounds = {key: _least_cost(cluster, replica) for key, replica in servers.items()}
 
     # An outcome takes a comparison with every other replica. Most often, the first one is as good as it can be.
     best: tuple[_Cost, Outcome] | None = None
@@ -138,7 +142,7 @@ def _is_candidate(
 
 
 def _least_cost(cluster: ReplicaSet, replica: Instance) -> _Cost:
-    """Return the cost of a replica if it lost nothing, and every reachable replica could follow it."""
+    """Return the cost of a replica if it lost nothing, and every replica that can change its source followed it."""
     failed, rule, delay = cluster.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = cluster.holdings.get(replica.key), cluster.is_slow(replica)
     is_delayed = delay > (cluster.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
@@ -173,7 +177,7 @@ def _least_cost(cluster: ReplicaSet, replica: Instance) -> _Cost:
 
 
 def _cost(cluster: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
-    lost_count = len(result.lost) - (len(cluster.replicas) - len(cluster.reachable))
+    lost_count = len(result.lost) - len(cluster.immovable)
     has_own_replicas = any(result.candidate.key in replica.sources for replica in cluster.indirect)
     return least._replace(
         behind=result.behind,
@@ -199,33 +203,38 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
         why_chosen: The reason, if it is not that this outcome is the best.
     """
     cluster = choice.cluster
-    known = (holding.replicated for holding in cluster.holdings.values() if holding.replicated is not None)
-    newest = union_all(cluster.flavor, dict.fromkeys(known))
+    # Here the last readings of unreachable replicas count too.
+    absent = (holding.replicated for key, holding in cluster.holdings.items() if key not in cluster.histories)
+    beyond = missing(union_all(cluster.flavor, filter(None, absent)), cluster.available)
+    lacking = {
+        key: union(lacks, without(beyond, cluster.holdings[key].everything)) if beyond else lacks
+        for key, lacks in cluster.lacking.items()
+    }
     entries = []
     if chosen is not None:
-        reason = why_chosen or _why_best(choice, chosen, newest)
+        reason = why_chosen or _why_best(choice, chosen, lacking)
         if chosen.donor is not None:
             donor = chosen.donor.key
             how = f"from {donor}" if donor in chosen.sources else f"with what {donor} has executed"
             reason += f"; catches up {how}"
-        entries.append(_entry(cluster, chosen.candidate, newest, CandidateVerdict.CHOSEN, reason))
+        entries.append(_entry(cluster, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
     for replica in choice.ordered:
         if chosen is None or replica.key != chosen.candidate.key:
-            entries.append(_other_entry(choice, chosen, replica, newest))
+            entries.append(_other_entry(choice, chosen, replica, lacking))
     return ranked(entries)
 
 
-def _why_best(choice: Choice, chosen: Outcome, newest: GtidSet) -> str:
+def _why_best(choice: Choice, chosen: Outcome, lacking: _Lacking) -> str:
     cluster, candidate = choice.cluster, chosen.candidate
     why = "it is preferred" if candidate.promotion_rule in PREFERRED else "first in order"
     waits = f"; commits wait afterwards: {chosen.why_commits_wait}" if chosen.why_commits_wait else ""
-    return f"{_describe(cluster, candidate, newest)}; {why}{waits}"
+    return f"{_describe(cluster, candidate, lacking)}; {why}{waits}"
 
 
-def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, newest: GtidSet) -> PromotionCandidate:
+def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, lacking: _Lacking) -> PromotionCandidate:
     refusal, reason = choice.refusals.get(replica.key, (None, ""))
     verdict = CandidateVerdict.ELIGIBLE if refusal is None else CandidateVerdict.REFUSED
-    reason = reason or _describe(choice.cluster, replica, newest)
+    reason = reason or _describe(choice.cluster, replica, lacking)
     source = None
     if chosen is not None:
         if chosen.donor is not None and chosen.donor.key == replica.key:
@@ -236,10 +245,10 @@ def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, newe
             reason += f"; lost: {chosen.lost[replica.key]}"
         if chosen.sources.get(replica.key) != chosen.candidate.key:
             source = chosen.sources.get(replica.key)
-    return _entry(choice.cluster, replica, newest, verdict, reason, refusal, source)
+    return _entry(choice.cluster, replica, lacking, verdict, reason, refusal, source)
 
 
-def _describe(cluster: ReplicaSet, replica: Instance, newest: GtidSet) -> str:
+def _describe(cluster: ReplicaSet, replica: Instance, lacking: _Lacking) -> str:
     holding = cluster.holdings.get(replica.key)
     if holding is None:
         return f"replicates from {replica.sources[0]}"
@@ -247,7 +256,7 @@ def _describe(cluster: ReplicaSet, replica: Instance, newest: GtidSet) -> str:
         where = received_position(replica, cluster.failed.key)
         facts = [f"received up to {where.file}:{where.position}" if where is not None else "its position is not known"]
     else:
-        lacks = holding.everything is not None and missing(newest, holding.everything)
+        lacks = lacking.get(replica.key)
         facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
     if holding.errant:
         facts.append(f"has errant transactions that {cluster.failed.key} never had: {holding.errant}")
@@ -261,7 +270,7 @@ def _describe(cluster: ReplicaSet, replica: Instance, newest: GtidSet) -> str:
 def _entry(
     cluster: ReplicaSet,
     replica: Instance,
-    newest: GtidSet,
+    lacking: _Lacking,
     verdict: CandidateVerdict,
     reason: str,
     refusal: Refusal | None = None,
@@ -269,7 +278,7 @@ def _entry(
 ) -> PromotionCandidate:
     holding = cluster.holdings.get(replica.key)
     has = holding.everything if holding is not None else None
-    sets = ("", "") if has is None else (str(has), str(missing(newest, has)))
+    sets = ("", "") if has is None else (str(has), str(lacking[replica.key]))
     return PromotionCandidate(replica.key, verdict, 0, refusal, reason, *sets, source)
 
 

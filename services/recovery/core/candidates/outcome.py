@@ -127,11 +127,29 @@ class ReplicaSet:
     @cached_property
     def available(self) -> GtidSet:
         """All transactions of the primary that reachable replicas have."""
-        return union_all(self.flavor, dict.fromkeys(self.histories.values()))
+        return union_all(self.flavor, self.histories.values())
 
     @cached_property
     def has_unfiltered(self) -> bool:
         return any(has_filters(replica) is False for replica in self.replicas)
+
+    @cached_property
+    def immovable(self) -> Mapping[InstanceKey, str]:
+        """The replicas that can follow no candidate, with the reason."""
+        return {replica.key: why for replica in self.replicas if (why := self._why_immovable(replica))}
+
+    def _why_immovable(self, replica: Instance) -> str:
+        if not replica.reading.last_check_valid:
+            return "unreachable: " + (replica.reading.error or "its last probe failed")
+        if replica.key in self.stuck:
+            return "its relay log has changes that it has not applied"
+        return why_no_gtid(replica, self.failed.key, self.flavor) if self.by_gtid else ""
+
+    @cached_property
+    def lacking(self) -> Mapping[InstanceKey, GtidSet]:
+        """The available transactions that each direct replica lacks, if its position is known."""
+        sets = ((key, holding.everything) for key, holding in self.holdings.items())
+        return {key: missing(self.available, has) for key, has in sets if has is not None}
 
     def behind(self, replica: Instance) -> int | None:
         """Return how far a direct replica is behind the most advanced one; None = unknown.
@@ -139,9 +157,9 @@ class ReplicaSet:
         The unit is transactions, or without GTIDs the number of replicas that are further.
         """
         if self.by_gtid:
-            has = self.holdings[replica.key].everything
-            if has is None or self.available:
-                return None if has is None else missing(self.available, has).count()
+            lacks = self.lacking.get(replica.key)
+            if lacks is None or self.available:
+                return None if lacks is None else lacks.count()
         mine = received_position(replica, self.failed.key)
         if mine is None:
             return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
@@ -151,10 +169,8 @@ class ReplicaSet:
     def is_slow(self, replica: Instance) -> bool:
         """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
         source = read_from(replica, self.failed.key)
-        if applied_all(replica, source) is not False:
-            return False
         lag = lag_of(replica, source)
-        return lag is None or lag > self.policy.reasonable_maintenance_lag
+        return (lag is None or lag > self.policy.reasonable_maintenance_lag) and applied_all(replica, source) is False
 
     def is_worth_waiting_for(self, replica: Instance) -> bool:
         """Return whether the loss of the relay log of a replica is worse than any time that it needs to apply it.
@@ -227,7 +243,7 @@ def _fetch(cluster: ReplicaSet, candidate: Instance) -> tuple[Instance | None, G
         own = executed(candidate)
         return source, _with_donation(cluster, candidate, own, source) if own is not None else None
     own = cluster.holdings[candidate.key].everything
-    if own is None or not cluster.by_gtid or not missing(cluster.available, own):
+    if own is None or not cluster.by_gtid or not cluster.lacking[candidate.key]:
         return None, own
     if cluster.is_switchover:
         return None, union(own, cluster.available)
@@ -325,16 +341,12 @@ def _why_lost(
 ) -> str:
     """Return why a replica cannot replicate from a server with these transactions; empty if it can."""
     failed, is_promoted = cluster.failed.key, cluster.promotes and not stays_replica
-    if not replica.reading.last_check_valid:
-        return "unreachable: " + (replica.reading.error or "its last probe failed")
-    if replica.key in cluster.stuck:
-        return "its relay log has changes that it has not applied"
+    if replica.key in cluster.immovable:
+        return cluster.immovable[replica.key]
     source = _undelayed(source) if is_promoted else source
     objection = why_not_replicate_from(replica, source, cluster.policy, promoted=is_promoted and cluster.by_gtid)
     if replica.version_numbers and not source.version_numbers:
         objection = objection or "the version there is not known"
-    if cluster.by_gtid:
-        objection = objection or why_no_gtid(replica, failed, cluster.flavor)
     if objection:
         return f"cannot replicate from {source.key}: {objection}"
     if not cluster.by_gtid:
