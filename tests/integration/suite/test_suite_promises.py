@@ -31,6 +31,7 @@ async def test_strict_failover_halfway_through_an_upgrade(
 ) -> None:
     fleet = await lab.deploy("p -> new old", flavor=flavor, version=older, version_for={"new": newer}, semi_sync=True)
     (p, new, old), cluster = fleet, Cluster(fleet, tmp_path)
+    await p.execute("ALTER TABLE app.writes CONVERT TO CHARACTER SET latin1")  # Each version has its own default.
     async with cluster.suite as suite:
         await cluster.settle()
         done = await cluster.set("strict")
