@@ -249,7 +249,9 @@ class Checker:
             writes = self.cluster_of(former).writes
             logged = (writes[entry.row] for entry in former.data.history if entry.row in writes)
             logged = (write for write in logged if write.server is former)  # A copy has brought those of its donor.
-            if seen := _among(logged, recovery.extra.never_acknowledged):
+            # After a rebuild it has the writes of its successor, to which MariaDB gives the same numbers.
+            own = (write for write in logged if write.server is former)
+            if seen := _among(own, recovery.extra.never_acknowledged):
                 evidence = f"{len(seen)} acknowledged writes of {former} are reported as never acknowledged"
                 self.violate(Violation.FALSE_NO_LOSS, evidence)
 
