@@ -71,7 +71,7 @@ def test_directory_registry_and_journal_are_read(stored: StoredState, content: A
         "recoveries": [MessageToDict(recovery_to_proto(record.recovery)) for record in records],
         "registry": {
             kind: value
-            for item in machine.registry.items().values()
+            for item in sorted(machine.registry.items().values(), key=lambda item: item.log_index)
             for kind, value in MessageToDict(item.message).items()
         },
     }

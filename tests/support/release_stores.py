@@ -60,10 +60,12 @@ async def _content(node: SuiteNode) -> dict[str, Any]:
     call = node.registry.WatchRegistry(registry_pb2.WatchRegistryRequest(), timeout=30)
     registry = await anext(aiter(call))
     call.cancel()
+    # The newest item of each kind is kept.
+    items = sorted(registry.changed, key=lambda item: item.ListFields()[0][1].written.log_index)
     return {
         "primaries": [MessageToDict(primary) for primary in (await node.primaries()).values()],
         "recoveries": [MessageToDict(recovery) for recovery in await node.recoveries()],
-        "registry": {kind: value for item in registry.changed for kind, value in MessageToDict(item).items()},
+        "registry": {kind: value for item in items for kind, value in MessageToDict(item).items()},
         "clusters": {endpoint: instance.cluster_id for endpoint, instance in (await node.instances()).items()},
     }
 
