@@ -130,7 +130,3 @@ def error_kind(number: int) -> type[MysqlError]:
         if number in numbers:
             return kind
     return StatementFailed
-
-
-BINLOG_UNAVAILABLE: Final = frozenset({1236, 13114})
-"""Errors of an IO thread whose source has purged what the replica needs, or does not know its position."""

@@ -8,12 +8,16 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Final
 
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import Value, altered
 
 REASONABLE_LAG = timedelta(seconds=10)
 """The default of the setting `analysis.reasonable_replication_lag`."""
+
+BINLOG_UNAVAILABLE: Final = frozenset({1236, 13114})
+"""Errors of an IO thread whose source has purged what the replica needs, or does not know its position."""
 
 
 @dataclass(frozen=True, slots=True)

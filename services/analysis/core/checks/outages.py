@@ -17,11 +17,10 @@ from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 from services.analysis.core.kinds import FindingKind
 from services.analysis.core.replica import ACCOUNT_ERRORS, CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
-from services.shared.mysql.errors import BINLOG_UNAVAILABLE
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.policy import value_text
-from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind

@@ -24,11 +24,10 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.positions import common, executed, received, without
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation
-from services.shared.mysql.errors import BINLOG_UNAVAILABLE
 from services.shared.mysql.extra_transactions import extra_of
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, parse_gtid_set
 from services.shared.registry.policy import Policy
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import BINLOG_UNAVAILABLE, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
