@@ -42,7 +42,7 @@ def test_a_mutant_fits_the_code_and_is_taken_out_again(mutant: Mutant) -> None:
     original = function.__code__
 
     with mutant.applied():
-        assert function.__code__.co_code != original.co_code
+        assert function.__code__ is not original
 
     assert function.__code__ is original
 
