@@ -93,6 +93,8 @@ async def test_what_may_not_be_changed_is_not(served: Served) -> None:
     plan = (await served.stub.Relocate(relocation(source=A, validate_only=True))).change
     assert plan.refusal == change_pb2.CHANGE_REFUSAL_SAME_INSTANCE
 
+    assert (await served.stub.Relocate(relocation())).change.state == recovery_pb2.TopologyChange.STATE_SUCCEEDED
+
     node.apply_registry(policy_item(Scope(instance=key("b")), mode=Mode.ADVISE))
     detach = pb.DetachRequest(instance=B)
     assert (await refused(served.stub.Detach(detach)))[:2] == (PRECONDITION, "POLICY")
