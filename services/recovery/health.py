@@ -27,7 +27,7 @@ from services.recovery.core.health.group import GroupView, group_conditions, not
 from services.recovery.core.health.readiness import DryRun
 from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
-from services.recovery.core.plan.relocation import is_group_member
+from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.messages.convert import pause_to_proto, rehearsal_to_proto, roles_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now

@@ -38,8 +38,8 @@ from primacy.consensus.v1 import registry_pb2
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.registry.policy import LossRule, invalid_fields, values_of

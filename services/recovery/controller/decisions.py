@@ -22,7 +22,7 @@ from services.recovery.core.engine.machine import SideEffects
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.failover import refused
+from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.situation import instance_of
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

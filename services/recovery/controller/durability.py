@@ -23,7 +23,7 @@ from services.recovery.core.durability import absent_acknowledgers, is_disturbed
 from services.recovery.core.model.finding import PublishedPrimary
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.operations import SetSemiSync
-from services.recovery.core.plan.reconcile import plan_reconcile
+from services.recovery.core.procedures.reconcile import plan_reconcile
 from services.recovery.core.situation import Situation
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force

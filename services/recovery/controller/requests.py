@@ -52,8 +52,8 @@ from services.recovery.core.model.member import Role
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.planning import kind_if_dead
+from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.situation import Situation, dead_between, descendants_below
 from services.shared.registry.policy import Durability

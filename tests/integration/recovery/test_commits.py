@@ -17,8 +17,8 @@ from services.recovery.core.commands import Command, FenceCommand, StepResult, V
 from services.recovery.core.model.recovery import Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
-from services.recovery.core.plan.steps import block_step, fence_step, lock_out_step
 from services.recovery.core.policy import DEFAULT_POLICY
+from services.recovery.core.procedures.steps import block_step, fence_step, lock_out_step
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance, PromotionRule

@@ -22,7 +22,7 @@ from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import SetOfflineMode
-from services.recovery.core.plan.steps import drain_step
+from services.recovery.core.procedures.steps import drain_step
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.mysql.connection import end_statement
 from services.recovery.execute.session import LOCK

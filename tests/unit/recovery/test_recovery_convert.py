@@ -24,7 +24,7 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.plan.failover import plan_failover
+from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import (
     finding_from_proto,

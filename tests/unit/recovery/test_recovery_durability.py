@@ -18,8 +18,8 @@ from services.recovery.core.health.readiness import startup_problem
 from services.recovery.core.model.plan import LossState, Plan
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.operations import SetSemiSync
-from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.situation import Situation
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode

@@ -8,7 +8,7 @@ import pytest
 
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.planning import kind_if_dead
+from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.situation import Situation
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState

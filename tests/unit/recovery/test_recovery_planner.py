@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.engine import dry_run
 from services.recovery.core.model.plan import CandidateVerdict, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.plan.steps import fence_step
+from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule

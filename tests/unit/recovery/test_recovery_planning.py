@@ -10,8 +10,8 @@ import pytest
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
-from services.recovery.core.plan.planning import kind_if_dead
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.situation import Situation
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule

@@ -17,9 +17,9 @@ from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.recovery import Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
 from services.recovery.core.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
-from services.recovery.core.plan.planning import decide
 from services.recovery.core.policy import PlanningPolicy
 from services.recovery.core.positions import applied_all, drained
+from services.recovery.core.procedures.planning import decide
 from services.recovery.core.situation import Situation
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule

@@ -6,7 +6,7 @@ import pytest
 
 from services.recovery.core import sequences
 from services.recovery.core.operations import dialect_of
-from services.recovery.core.plan.steps import block_step, fence_step, unstarted_step
+from services.recovery.core.procedures.steps import block_step, fence_step, unstarted_step
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, primary, replica
 

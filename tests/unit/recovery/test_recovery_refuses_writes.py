@@ -12,7 +12,7 @@ import pytest
 from services.recovery.core.commands import Command
 from services.recovery.core.model.step import StepKind, StepState, step_on
 from services.recovery.core.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
-from services.recovery.core.plan.steps import promote_step
+from services.recovery.core.procedures.steps import promote_step
 from services.recovery.execute.fence import release_commits
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits

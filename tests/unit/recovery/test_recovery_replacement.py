@@ -12,8 +12,8 @@ import pytest
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import CandidateVerdict, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.planning import decide
 from services.recovery.core.policy import PlanningPolicy
+from services.recovery.core.procedures.planning import decide
 from services.recovery.core.situation import Situation
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import PromotionRule

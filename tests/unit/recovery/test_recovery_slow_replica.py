@@ -11,7 +11,7 @@ import pytest
 
 from services.recovery.core.commands import Command, FreezeCommand
 from services.recovery.core.model.step import StepState
-from services.recovery.core.plan.steps import freeze_steps, promote_step
+from services.recovery.core.procedures.steps import freeze_steps, promote_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.shared.mysql.connect import ConnectionSettings

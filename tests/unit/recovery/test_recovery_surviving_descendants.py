@@ -7,7 +7,7 @@ from typing import Any
 
 from services.recovery.core.model.plan import LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.plan.failover import plan_failover
+from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.situation import Situation
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import SemiSync

@@ -22,7 +22,7 @@ from services.recovery.core.operations import (
     Threads,
     apply_all,
 )
-from services.recovery.core.plan.steps import catch_up_step, drain_step, fence_step, freeze_steps, restore_steps
+from services.recovery.core.procedures.steps import catch_up_step, drain_step, fence_step, freeze_steps, restore_steps
 from services.recovery.messages.convert import step_from_proto, step_to_proto
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

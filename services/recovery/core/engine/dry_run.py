@@ -28,10 +28,10 @@ from services.recovery.core.engine.machine import NO_SIDE_EFFECTS, RecoveryMachi
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PromotionPosition, Recovery, Terms
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState, numbered
-from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.planning import decide
-from services.recovery.core.plan.steps import time_until_writes
 from services.recovery.core.positions import by_position, drained, executed, missing, received, union, without
+from services.recovery.core.procedures.planning import decide
+from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.steps import time_until_writes
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation, instance_of, unreadable
 from services.shared.mysql.change_source import LATER

@@ -53,15 +53,18 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.operations import StopReplica
-from services.recovery.core.plan.steps import fence_step
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
 from services.recovery.core.procedures.failover import failover
-from services.recovery.core.procedures.former_primary import fence_former_primary, rebuild, rejoin
+from services.recovery.core.procedures.fence import fence_former_primary
+from services.recovery.core.procedures.rebuild import rebuild
 from services.recovery.core.procedures.reconcile import reconcile
+from services.recovery.core.procedures.reconnect import reconnect
+from services.recovery.core.procedures.rejoin import rejoin
 from services.recovery.core.procedures.relocate import relocate
-from services.recovery.core.procedures.repairs import reconnect, reopen
+from services.recovery.core.procedures.reopen import reopen
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
+from services.recovery.core.procedures.steps import fence_step
 from services.recovery.core.procedures.switchover import switchover
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy

@@ -19,8 +19,8 @@ from services.recovery.core.health.verdict import condition_of
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.plan import Loss, LossState, Plan
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.plan.planning import kind_if_dead
-from services.recovery.core.plan.relocation import is_group_member
+from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.situation import Situation
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance

@@ -21,7 +21,8 @@ from services.recovery.core.operations import (
     dialect_of,
     undo_of,
 )
-from services.recovery.core.plan.steps import (
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.steps import (
     drain_step,
     follow_step,
     how_to_protect,
@@ -34,7 +35,6 @@ from services.recovery.core.plan.steps import (
     why_unprotected,
     with_events,
 )
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -71,7 +71,7 @@ def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
         raise Abort(objection, PlanRefusal.PRIMARY_NOT_UNIQUE)
 
 
-def choose(run: Run, plan: Plan) -> None:
+def take_choice(run: Run, plan: Plan) -> None:
     """Record which replica is promoted and why, or abort if the plan is a refusal."""
     run.update(
         successor=plan.chosen,

@@ -6,12 +6,38 @@ Every state in between is safe, and a failover cancels it without waiting for a 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import timedelta
+from typing import Final
 
+from services.recovery.core.durability import acknowledges, desired, enforced, is_disturbed, why_unattainable
+from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.plan.reconcile import option_file_lines, plan_reconcile
+from services.recovery.core.operations import (
+    InstallSemiSync,
+    Operation,
+    Operations,
+    PersistOptions,
+    ReleaseCommits,
+    SetChannelTimers,
+    SetReadOnly,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+    dialect_of,
+)
+from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.situation import instance_of
+from services.recovery.core.situation import Situation, instance_of
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge
+from services.shared.registry.policy import Durability
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.value import altered
+
+_TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1), timedelta(seconds=4))
+"""Replicas notice a silent source within the default failure timeout, and are back a second after it returns."""
 
 
 def reconcile(run: Run) -> Procedure[None]:
@@ -56,3 +82,145 @@ def _clean_up(run: Run, interrupted: Iterable[Step]) -> Procedure[None]:
             if step.instance and step.undo
         ]
     )
+
+
+def plan_reconcile(situation: Situation) -> Plan:
+    """Plan the steps that are possible now; each may make further ones possible."""
+    primary, policy = situation.primary, situation.policy
+    if not primary.writable:
+        return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} is not a writable primary")
+    if not policy.remembered.strict and (obstacle := why_unattainable(situation)):
+        return refused(situation, (), PlanRefusal.NOT_SUPPORTED, obstacle)
+    return situation.plan(primary.key, (step for step in _steps(situation) if step.operations), NO_PROMOTION)
+
+
+def _goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
+    """Yield the servers that may be changed, with their desired settings. A former primary is left to its rejoin."""
+    primary, is_enforced = situation.primary, enforced(situation) is not None
+    for server in situation.cluster:
+        is_excluded = server.key in situation.policy.hands_off or server.downtime is not None
+        has_role = server.key == primary.key or (server.sources and not server.leads)
+        if server.reading.last_check_valid and has_role and not is_excluded:
+            goal = desired(situation, primary, server, direct=primary.key in server.sources)
+            if goal and (is_enforced or is_disturbed(situation, server)):
+                yield server, goal
+
+
+def _steps(situation: Situation) -> Iterator[Step]:
+    primary, durability, goals = situation.primary, enforced(situation), list(_goals(situation))
+    own = next((goal for server, goal in goals if server.key == primary.key), SetSemiSync())
+    replicas = [(server, goal) for server, goal in goals if server.key != primary.key]
+    surplus = {server.key for server, goal in replicas if goal.replica is False and may_acknowledge(server)}
+    staying = sum(acknowledges(replica) for replica in situation.direct_replicas if replica.key not in surplus)
+    has_enough = staying >= (own.replica_count or primary.semi_sync.wait_for_replica_count or 1)
+
+    # Commits start to wait only if they can complete, unless strict durability was in force before.
+    must_wait = situation.policy.is_strict and situation.policy.remembered.strict
+    is_relaxed = durability is not None and not durability.is_strict and primary.semi_sync.source_enabled
+    if primary.semi_sync.source_enabled is not None and (has_enough or must_wait or is_relaxed):
+        yield _wait_step(primary, own)
+    if durability not in (None, Durability.ASYNC):
+        yield from (_plugin_step(server) for server, _ in goals)
+    # One replica at a time, and those that stop acknowledging last, so that commits continue.
+    for server, goal in sorted(replicas, key=lambda entry: entry[0].key in surplus):
+        if server.key not in surplus or has_enough or must_wait or not primary.semi_sync.source_enabled:
+            yield _replica_step(server, goal)
+    if durability is not None:
+        yield from (_timers_step(server) for server, _ in replicas)
+    has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
+    if has_enough and primary.semi_sync.source_enabled and has_reconnected:
+        yield _step(primary, "release the commits that wait for an acknowledgement", ReleaseCommits())
+    for server, goal in goals if durability is not None else ():
+        is_reached = goal.source == bool(server.semi_sync.source_enabled)
+        if is_reached and dialect_of(server).persists_variables and (options := _unsaved(situation, server, goal)):
+            yield _step(server, "keep these settings after a restart", PersistOptions(options))
+
+
+def _step(server: Instance, purpose: str, *operations: Operation, undo: Operations = ()) -> Step:
+    return step_on(server, StepKind.CONFIGURE, operations, purpose=purpose, undo=undo)
+
+
+def _wait_step(primary: Instance, goal: SetSemiSync) -> Step:
+    state, operations = primary.semi_sync, []
+    if goal.apply(primary) != primary or (goal.waits_without_replicas and state.source_status is False):
+        operations = [goal]
+    if state.source_enabled and goal.timeout and state.timeout and goal.timeout < NO_FALLBACK <= state.timeout:
+        operations.insert(0, SetSemiSync(source=False))  # Commits that already wait would keep the old timeout.
+    return _step(primary, "wait for acknowledgements" if goal.source else "do not wait for replicas", *operations)
+
+
+def _plugin_step(server: Instance) -> Step:
+    """Return the step that installs both sides: every server may become the primary, or a replica."""
+    sides = {True: server.semi_sync.source_enabled, False: server.semi_sync.replica_enabled}
+    installs = [InstallSemiSync(source) for source, enabled in sides.items() if enabled is None]
+    purpose, protect = "install the semi-sync plugins", SetReadOnly(True)
+    if installs and server.super_read_only:
+        return _step(server, purpose, SetReadOnly(True, administrators=False), *installs, protect, undo=(protect,))
+    return _step(server, purpose, *installs)
+
+
+def _replica_step(replica: Instance, goal: SetSemiSync) -> Step:
+    state, purpose = replica.semi_sync, "acknowledge commits" if goal.replica else "do not acknowledge commits"
+    operations = [SetSemiSync(source=False)] if state.source_enabled and goal.source is False else []
+    # On MariaDB, a restart of the IO thread deletes the relay log unless the applier runs.
+    restarts = replica.replicating or (
+        not dialect_of(replica).mariadb and all(channel.io_state is ThreadState.ON for channel in replica.channels)
+    )
+    if state.replica_enabled is (not goal.replica) or (restarts and not goal.replica and state.replica_status):
+        operations.append(SetSemiSync(replica=goal.replica))
+        if restarts:
+            start = StartReplica(Threads.IO)
+            return _step(replica, purpose, *operations, StopReplica(Threads.IO), start, undo=(start,))
+    return _step(replica, purpose, *operations)
+
+
+def _timers_step(replica: Instance) -> Step:
+    purpose, channel, mariadb = "notice a lost connection soon", replica.channels[0], dialect_of(replica).mariadb
+    current = {
+        "heartbeat_period": channel.heartbeat_period,
+        "connect_retry": channel.settings.connect_retry if channel.settings else None,
+        "net_timeout": replica.settings.replica_net_timeout if replica.settings else None,
+    }
+    short = {name: value for name, value in current.items() if value and value <= getattr(_TIMERS, name)}
+    is_done = all(value is None or name in short for name, value in current.items())
+    has_backlog = mariadb and (channel.sql_delay or (channel.lag or timedelta()) > _TIMERS.heartbeat_period)
+    if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating:
+        return _step(replica, purpose)
+    start = StartReplica(Threads.BOTH if mariadb else Threads.IO)
+    stops = (StopReplica(Threads.IO), *([StopReplica()] if mariadb else []))
+    return _step(replica, purpose, *stops, altered(_TIMERS, channel=channel.name, **short), start, undo=(start,))
+
+
+def _unsaved(situation: Situation, server: Instance, goal: SetSemiSync) -> dict[str, str]:
+    """Return the options that a server should start with, and is not known to."""
+    dialect, state, settings = dialect_of(server), server.semi_sync, server.settings
+    has_plugins = state.source_enabled is not None and state.replica_enabled is not None
+    options = goal.variables(dialect) if has_plugins else {}
+    if situation.policy.is_strict:  # A server that was down may have been replaced.
+        options["read_only" if dialect.mariadb else "super_read_only"] = "ON"
+    if settings and settings.replica_net_timeout and settings.replica_net_timeout <= _TIMERS.net_timeout:
+        options[dialect.net_timeout_variable] = f"{settings.replica_net_timeout.total_seconds():.0f}"
+    saved = set(map(_older_name, settings.startup_options if settings else ()))
+    return {name: value for name, value in options.items() if _older_name(f"{name}={value}") not in saved}
+
+
+def _older_name(option: str) -> str:
+    return option.replace("source", "master").replace("replica", "slave")
+
+
+def option_file_lines(situation: Situation) -> Iterator[tuple[Instance, Mapping[str, str]]]:
+    """Yield the servers that cannot persist settings, with the options that they are not known to start with.
+
+    A file must be right for every role. So the source side is off, and so is the replica side of a server that could
+    be in the site of a primary; primacy enables them after the start.
+    """
+    primary, durability = situation.primary, enforced(situation)
+    waits = desired(situation, primary, primary)
+    if durability is None or waits is None:
+        return
+    for server, goal in _goals(situation):
+        shares_site = sum(member.data_center == server.data_center for member in situation.cluster) > 1
+        is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
+        at_start = altered(waits, source=False, replica=bool(goal.source or goal.replica) and not is_local)
+        if not dialect_of(server).persists_variables and (options := _unsaved(situation, server, at_start)):
+            yield server, options

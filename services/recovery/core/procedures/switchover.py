@@ -11,22 +11,36 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from services.recovery.core.candidates.choice import Choice, choose, explain
+from services.recovery.core.candidates.eligibility import loss_veto, veto, why_banned, why_broken, why_no_source
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.commands import ApplierResult, BlockResult, PreflightResult, PromoteResult, StepResult
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.plan.steps import await_step, block_step, demote_step, preflight_steps
-from services.recovery.core.plan.switchover import plan_switchover
-from services.recovery.core.positions import by_position, missing
+from services.recovery.core.positions import applied_all, by_position, channel_from, lag_of, missing
+from services.recovery.core.procedures.failover import why_no_primary
 from services.recovery.core.procedures.promotion import (
-    choose,
     complete_promotion,
     promotion_step,
     require_acknowledgers,
     require_single_writer,
     stop_other_writers,
+    take_choice,
     with_rollback,
 )
+from services.recovery.core.procedures.refusals import Obstacle, refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.steps import await_step, block_step, demote_step, preflight_steps
+from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.situation import Situation
 from services.shared.mysql.gtid import parse_gtid_set
+from services.shared.topology.instance import Instance
+
+NO_LOSS = Loss(
+    LossState.PROVEN_NONE,
+    "",
+    "the primary is made read-only first, and is replaced only by a replica with all its transactions",
+)
 
 
 def switchover(run: Run) -> Procedure[None]:
@@ -102,7 +116,7 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
             " password file, or ask for a switchover that does not start replication there"
         )
-    choose(run, plan)
+    take_choice(run, plan)
     require_acknowledgers(run)
 
 
@@ -135,3 +149,192 @@ def _record_write_block(run: Run, since: datetime | None, until: datetime) -> No
     )
     if since := since or next((step.start_time for step in blocks), None):
         run.update(write_block=until - since)
+
+
+def plan_switchover(situation: Situation) -> Plan:
+    """Plan a switchover to the named replica, to the only one, or to the best."""
+    choice = choose(ReplicaSet(situation.primary, situation.replicas, situation.policy, is_switchover=True))
+    partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
+    obstacle = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
+    if partner is not None:
+        obstacle = obstacle or _why_not_in_pair(situation, partner)
+        situation = replace(situation, target=partner.key)
+    if obstacle is not None:
+        return refused(situation, explain(choice, choice.best), *obstacle)
+    targets, obstacle = _targets(situation, choice)
+    for target in targets:
+        if (problem := _why_not_to(situation, choice, target)) is None:
+            result = _outcome(situation, choice, target)
+            if (problem := _why_siblings_stay(situation, result)) is None:
+                return _plan(situation, choice, result)
+        obstacle = obstacle or problem  # The reason for the best replica is the most useful one.
+    assert obstacle is not None
+    return refused(situation, explain(choice, choice.best), *obstacle)
+
+
+def _why_not_in_pair(situation: Situation, partner: Instance) -> Obstacle | None:
+    """Return why two co-primaries cannot exchange their roles. Both keep their channels, so no other is promoted."""
+    primary = situation.primary
+    if situation.target not in (None, partner.key):
+        remedy = f"switch over to that one, or end the pair with `primacy replication reset {primary.key}`"
+        return PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} has the co-primary {partner.key}: {remedy}"
+    if partner.read_only is not True or partner.takes_writes:
+        remedy = f"`primacy read-only {partner.key} on` makes it passive"
+        return PlanRefusal.PRIMARY_NOT_UNIQUE, f"the co-primary {partner.key} may take writes too; {remedy}"
+    if by_position(primary, partner.key) or by_position(partner, primary.key) or not situation.start_replication:
+        return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
+    if not primary.replicating:
+        remedy = f"`primacy replication start {primary.key}`"
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not replicate from its co-primary: {remedy}"
+    return None
+
+
+def _why_not_healthy(situation: Situation) -> Obstacle | None:
+    primary = situation.primary
+    if not primary.reading.last_check_valid:
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
+    if primary.read_only is not False:
+        return PlanRefusal.PRIMARY_READ_ONLY, f"{primary.key} is read-only, or its read_only is not known"
+    return None
+
+
+def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...], Obstacle | None]:
+    replicas = situation.replicas
+    if not replicas:
+        return (), (PlanRefusal.NO_REPLICAS, f"{situation.failed} has no replicas")
+    if situation.target is not None:
+        named = tuple(replica for replica in replicas if replica.key == situation.target)
+        reason = f"{situation.target} does not replicate from {situation.failed}"
+        return named, None if named else (PlanRefusal.TARGET_NOT_DIRECT_REPLICA, reason)
+    if len(replicas) == 1:
+        return replicas, None
+    if not situation.any_target:
+        reason = f"{situation.failed} has {len(replicas)} replicas: name one, or let primacy choose the best"
+        return (), (PlanRefusal.TARGET_NOT_INDICATED, reason)
+    best = choice.best and choice.best.candidate.key
+    allowed = (
+        replica
+        for replica in choice.ordered
+        if (replica.key not in choice.refusals or choice.refusals[replica.key][0].is_veto)
+        and not why_no_source(replica)
+    )
+    targets = tuple(sorted(allowed, key=lambda replica: replica.key != best))
+    reason = "no replica can be promoted without losing others"
+    return targets, None if targets else (PlanRefusal.TARGET_NOT_DEDUCIBLE, reason)
+
+
+def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Obstacle | None:
+    banned = why_banned(target, situation.policy)
+    if banned is not None:
+        return PlanRefusal.TARGET_BANNED, f"{target.key} is never promoted: {banned[1]}"
+    positions = _all_by_position(choice, target)
+    broken = why_broken(target, situation.failed, None if positions else choice.cluster.flavor)
+    if broken is not None:
+        mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.cluster.by_gtid
+        remedy = f", as other replicas do: `primacy replication gtid {target.key} on`" if mixed else ""
+        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
+    without = why_no_source(target)
+    if without is not None and (positions or len(situation.replicas) > 1):
+        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {without[1]}"
+    if not target.replicating:
+        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: it does not replicate"
+    mismatch = _why_other_source(situation, target)
+    if mismatch:
+        return PlanRefusal.TARGET_SOURCE_MISMATCH, mismatch
+    if has_filters(target) and choice.cluster.has_unfiltered:
+        reason = "its replication filters exclude some changes that other replicas have"
+        return PlanRefusal.TARGET_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
+    policy = situation.policy
+    if forbidden := veto(target, situation.primary, situation.failed, policy) or loss_veto(_loss(target), policy):
+        return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
+    return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
+
+
+def _loss(target: Instance) -> Loss:
+    if has_filters(target):
+        reason = f"the replication filters of {target.key} exclude some changes whose GTIDs it has"
+        return Loss(LossState.UNKNOWN, "", reason)
+    return NO_LOSS
+
+
+def _all_by_position(choice: Choice, target: Instance) -> bool:
+    """Return whether a replica and all its siblings replicate from the primary by file and offset.
+
+    Then all of them can continue from the replica's position once it has everything that the primary has.
+    """
+    cluster = choice.cluster
+    return not cluster.by_gtid and target.flavor is cluster.flavor and by_position(target, cluster.failed.key)
+
+
+def _why_other_source(situation: Situation, target: Instance) -> str:
+    """Return why the source of a replica is a different server than the primary, although the endpoint is equal."""
+    channel, primary = channel_from(target, situation.failed), situation.primary
+    if channel is None or channel.source_uuid in ("", primary.server_uuid) or not primary.server_uuid:
+        return ""
+    return f"{target.key} replicates from server {channel.source_uuid}, and {primary.key} is {primary.server_uuid}"
+
+
+def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named: str) -> Obstacle | None:
+    """Return why a lag prevents the switchover; an unknown lag does, unless the relay log is applied."""
+    channel = channel_from(target, situation.failed)
+    assert channel is not None
+    lag = lag_of(target, situation.failed)
+    if lag is None and not applied_all(target, situation.failed):
+        return PlanRefusal.TARGET_LAGGING, f"the lag of {target.key} is not known, and it has not applied its relay log"
+    behind = abs((lag or timedelta()) - channel.sql_delay) if lag is not None else timedelta()
+    if behind > limit:
+        reason = f"{target.key} lags {behind.total_seconds():g} s, more than {named}"
+        return PlanRefusal.TARGET_LAGGING, f"{reason} ({limit.total_seconds():g} s)"
+    return None
+
+
+def _outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
+    """Return the outcome of a switchover, in which siblings without GTID must also reach the final position."""
+    result = outcome(choice.cluster, target)
+    followers = (replica for replica in situation.replicas if replica.key in result.sources)
+    late = {replica.key: why for replica in followers if (why := _why_not_there(situation, choice, replica))}
+    sources = {key: source for key, source in result.sources.items() if key not in late}
+    return replace(result, sources=sources, lost={**result.lost, **late})
+
+
+def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> str:
+    """Return why a sibling without GTID would not reach the old primary's final position; empty if it would.
+
+    It continues reading from the old primary while the target is already writable, but its wait has the same limit as
+    the target's.
+    """
+    if choice.cluster.by_gtid:
+        return ""
+    if not replica.replicating:
+        return "it does not replicate, and without GTID it must have all changes first"
+    if configured_delay(replica):
+        return "it is a delayed replica, and without GTID it must have all changes first"
+    limit = min(
+        (situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag"),
+        (situation.catch_up_timeout, "the catch-up timeout"),
+    )
+    lagging = _why_lagging(situation, replica, *limit)
+    return lagging[1] if lagging is not None else ""
+
+
+def _why_siblings_stay(situation: Situation, result: Outcome) -> Obstacle | None:
+    stay = [sibling.key for sibling in situation.replicas if sibling.key in result.lost and sibling.downtime is None]
+    if not stay:
+        return None
+    reasons = "; ".join(f"{key}: {result.lost[key]}" for key in stay)
+    reason = f"replicas could not replicate from {result.candidate.key} ({reasons})"
+    return PlanRefusal.SIBLINGS_NOT_RELOCATED, f"{reason}; correct this, or put them in downtime"
+
+
+def _plan(situation: Situation, choice: Choice, result: Outcome) -> Plan:
+    target, failed = result.candidate, situation.failed
+    back = why_not_replicate_from(situation.primary, target, situation.policy, promoted=True)
+    returns = situation.start_replication and not back
+    return situation.plan(
+        target.key,
+        (),
+        _loss(target),
+        candidates=explain(choice, result, "the target of the switchover"),
+        lost_replicas=tuple(sorted([*result.lost, *([failed] if back else [])])),
+        followers=tuple(sorted([*result.sources, *([failed] if returns else [])])),
+    )

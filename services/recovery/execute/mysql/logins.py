@@ -23,7 +23,7 @@ from services.recovery.core.health.readiness import (
     replication_account_missing,
     startup_problem,
 )
-from services.recovery.core.plan.rebuild import is_cloned
+from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings

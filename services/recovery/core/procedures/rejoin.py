@@ -1,10 +1,7 @@
-"""Plans for servers that came back: a former primary, a lost replica, a restarted primary. Pure.
+"""Attaches a server that came back to the primary, with its own data. Pure.
 
 A former primary or a lost replica becomes a replica of the current primary only if it has no errant transactions.
 Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`.
-
-Servers should start read-only, because a server that was down cannot know whether it was replaced. So primacy must make
-a restarted primary writable if the record of its cluster still names it.
 """
 
 from __future__ import annotations
@@ -12,26 +9,48 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core import sequences
-from services.recovery.core.durability import before_writes
-from services.recovery.core.model.plan import (
-    NO_PROMOTION,
-    Loss,
-    LossState,
-    Plan,
-    PlanRefusal,
-)
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
-from services.recovery.core.operations import SetReadOnly
-from services.recovery.core.plan.failover import refused
+from services.recovery.core.procedures.fence import fence_and_compare
+from services.recovery.core.procedures.in_order import in_order
+from services.recovery.core.procedures.refusals import Obstacle, refused
+from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.replicate_from import why_not_replicate_from
-from services.recovery.core.safety.loss import flushes_each_commit, is_same_classification
+from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.situation import Situation, instance_of, silence
 from services.shared.mysql.extra_transactions import extra_of, why_cannot_catch_up
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-Obstacle = tuple[PlanRefusal, str]
+
+def rejoin(run: Run) -> Procedure[None]:
+    """Make a former primary or a lost replica a replica of the current primary. Whatever fails, it stays read-only."""
+    former, plan = run.recovery.failed, _plan_of(run)
+    if plan.refusal is PlanRefusal.NOTHING_TO_DO and run.recovery.last_step(StepKind.ATTACH) is not None:
+        return (yield from attach(run))  # A former leader has attached it; its applier is still to be checked.
+    # Its errant transactions can be judged only when it is read-only. For any other refusal it keeps its sessions.
+    if plan.refusal is not PlanRefusal.QUARANTINED:
+        run.decide(plan)
+    try:
+        yield from fence_and_compare(run)
+        plan = _plan_of(run)
+        if plan.refusal is not PlanRefusal.NOTHING_TO_DO:
+            assert run.recovery.loss is not None
+            run.update(loss=replace(run.decide(plan).loss, acknowledged=run.recovery.loss.acknowledged))
+        yield from in_order(run, plan.steps)
+    except Abort as abort:
+        if not run.recovery.cancelled_by:
+            raise
+        raise Abort(f"{abort}; {former} stays detached, and read-only if it was made so") from None
+
+
+def attach(run: Run) -> Procedure[None]:
+    yield from in_order(run, [attach_step(run.old_primary, run.successor.key)])
+
+
+def _plan_of(run: Run) -> Plan:
+    return plan_rejoin(run.situation(target=run.recovery.successor, extra=run.recovery.extra))
 
 
 def plan_rejoin(situation: Situation) -> Plan:
@@ -98,40 +117,3 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
 
 def attach_step(server: Instance, primary: InstanceKey) -> Step:
     return step_on(server, StepKind.ATTACH, sequences.attach_shown(server, primary), source=primary)
-
-
-def plan_writable(situation: Situation) -> Plan:
-    """Plan to make a read-only primary writable, whether it has restarted or not."""
-    primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
-    setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"
-    if not getattr(situation.policy, setting):
-        return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
-    if silent := silence(primary):
-        return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    if primary.read_only is not True:
-        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
-    if primary.group is not None:
-        reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
-        return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
-    # A power cut can restore the channel that a promotion has removed. That of a co-primary stays.
-    sources = [instance_of(situation.snapshot, source) for source in primary.sources]
-    partner = next((source.key for source in sources if restarted and primary.key in source.sources), None)
-    for source in sources:
-        is_member = source.key in (situation.former_primaries or ()) or not silence(source)
-        is_restored = restarted and is_member and source.cluster_id == primary.cluster_id and partner is None
-        if not is_restored and source.key != partner:
-            return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
-    operations = (*before_writes(situation, primary), SetReadOnly(False))
-    steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
-    if sources and partner is None:
-        steps.insert(0, step_on(primary, StepKind.DETACH, sequences.remove_channels(primary)))
-    return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
-
-
-def _loss(primary: Instance) -> Loss:
-    """Return what the restart may have lost: without a flush at each commit, the last transactions may be gone."""
-    if flushes_each_commit(primary):
-        return Loss(
-            LossState.PROVEN_NONE, "", "it flushes each commit, and no other server has transactions that it lacks"
-        )
-    return Loss(LossState.UNKNOWN, "", "it is not known to flush each commit: it may have lost the last ones")

@@ -1,4 +1,4 @@
-"""Procedures that keep the primary: reopen it, reconnect replicas. Pure."""
+"""Runs the steps of a recovery that keeps its primary. Pure."""
 
 from __future__ import annotations
 
@@ -6,39 +6,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.commands import GuardResult
-from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
-from services.recovery.core.plan.planning import decide
-from services.recovery.core.procedures.promotion import as_replica, stop_other_writers
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-
-
-def reopen(run: Run) -> Procedure[None]:
-    """Make a read-only primary writable."""
-    steps = _remaining_steps(run, StepKind.MAKE_WRITABLE)
-    yield from stop_other_writers(run)
-    yield from in_order(run, steps)
-
-
-def reconnect(run: Run) -> Procedure[None]:
-    """Restart the IO threads of the replicas of an unreachable source; one that reconnects is a success."""
-    plan = run.decide(decide(run.situation()))
-    run.update(loss=plan.loss)
-    results = yield Together(plan.steps)
-    if not any(result.done for result in results):
-        raise Abort(
-            "; ".join(f"{step.instance}: {result.error}" for step, result in zip(plan.steps, results, strict=True))
-        )
-    run.end(RecoveryState.SUCCEEDED)
-
-
-def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
-    """Return the steps of a new plan; none if a former leader has completed those of this kind."""
-    plan = decide(run.situation())
-    if plan.refusal is PlanRefusal.NOTHING_TO_DO and run.recovery.last_step(kind) is not None:
-        return ()
-    run.update(successor=run.decide(plan).chosen, loss=plan.loss)
-    return plan.steps
+from services.recovery.core.procedures.promotion import as_replica
+from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 
 
 def in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:

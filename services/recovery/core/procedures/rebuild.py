@@ -1,4 +1,4 @@
-"""Plans a rebuild: whether the data of a server may be replaced, from which donor, and by which means. Pure."""
+"""Replaces the data of a server with a copy: whether that is allowed, from which donor, and by which means. Pure."""
 
 from __future__ import annotations
 
@@ -7,13 +7,17 @@ from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
-from services.recovery.core.model.step import StepKind, step_on
+from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.operations import InstallPlugin, dialect_of
-from services.recovery.core.plan.failover import refused
-from services.recovery.core.plan.returned_server import Obstacle, why_not_attach
+from services.recovery.core.procedures.fence import fence, fence_and_compare, require
+from services.recovery.core.procedures.refusals import Obstacle, refused
+from services.recovery.core.procedures.rejoin import attach, why_not_attach
+from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.replicate_from import configured_delay, has_filters
 from services.recovery.core.situation import Situation, instance_of
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.extra_transactions import extra_of
+from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -23,6 +27,54 @@ _SHORT_WAIT: Final = timedelta(minutes=1)
 _FIRST_CLONE: Final = (8, 0, 17)
 _CLONES_WITHIN_SERIES: Final = (8, 0, 37)
 """Older versions clone only from exactly the same version."""
+
+
+def rebuild(run: Run) -> Procedure[None]:
+    """Replace the data of a server with a copy, and attach it. Nothing is deleted before the export has succeeded."""
+    server = run.recovery.failed
+    try:
+        if not run.is_done(StepKind.COPY):
+            yield from _export_and_copy(run)
+        yield from fence(run)
+        yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
+        if errant := _errant(run):
+            raise Abort(f"after the copy it has {errant}, which {run.successor.key} lacks")
+        yield from attach(run)
+    except Abort as abort:
+        if run.recovery.begun_copy is None:
+            raise
+        state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
+        raise Abort(f"{abort}; {state}`primacy rebuild {server}` copies it again") from None
+
+
+def _export_and_copy(run: Run) -> Procedure[None]:
+    situation = run.situation(target=run.recovery.successor, rebuild_hook=run.rebuild_hook)
+    *preparations, copy = run.decide(plan_rebuild(situation)).steps
+    for step in preparations:
+        yield from require(step)
+
+    # The record keeps the comparison from before a former leader's copy, which may have deleted the transactions.
+    yield from fence(run) if run.recovery.last_step(StepKind.COPY) else fence_and_compare(run)
+    exported = _errant(run)
+    if run.old_primary.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
+        yield from require(Step(0, StepKind.EXPORT, run.recovery.failed))
+
+    # Without a channel it is no candidate of a failover, and acknowledges nothing that the copy would delete.
+    if operations := sequences.remove_channels(run.old_primary):
+        yield from require(step_on(run.old_primary, StepKind.DETACH, operations))
+    yield from fence(run)
+    yield from require(Step(0, StepKind.VERIFY, run.recovery.successor))
+    if (errant := _errant(run)) and errant != exported:
+        raise Abort(
+            f"its errant transactions have changed during the export; `primacy rebuild {copy.instance}` repeats it"
+        )
+    yield from require(copy)
+
+
+def _errant(run: Run) -> GtidSet | None:
+    """Return what only the server has; MySQL sends a commit to replicas before it counts as executed."""
+    extra = extra_of(run.old_primary, run.successor)
+    return extra.without_uuids([run.successor.server_uuid]) if isinstance(extra, MysqlGtidSet) else extra
 
 
 def plan_rebuild(situation: Situation) -> Plan:

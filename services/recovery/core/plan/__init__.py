@@ -1,1 +1,0 @@
-"""The planner: pure functions from a situation to a plan with its reasons."""

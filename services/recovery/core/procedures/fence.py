@@ -1,0 +1,50 @@
+"""Makes a server read-only that must not take writes, and records the transactions that only it has. Pure."""
+
+from __future__ import annotations
+
+from services.recovery.core.commands import FenceResult, GuardResult
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.operations import SetReadOnly, dialect_of
+from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
+from services.recovery.core.procedures.steps import fence_step
+from services.recovery.core.safety.loss import actual_loss
+
+
+def fence_former_primary(run: Run) -> Procedure[None]:
+    """Make a server read-only, and record the transactions that only it has if a primary can be compared with it."""
+    if not (yield from _make_replica_read_only(run)):
+        yield from fence(run) if run.recovery.successor is None else fence_and_compare(run)
+    run.end(RecoveryState.SUCCEEDED)
+
+
+def _make_replica_read_only(run: Run) -> Procedure[bool]:
+    """Set only `read_only` on a MariaDB replica that has started writable; return whether that was enough.
+
+    Its fence would stay in force while it replicates, and refuse even the temporary tables of readers.
+    """
+    server = run.old_primary
+    is_replica = bool(server.sources) and server.key not in (run.situation().former_primaries or ())
+    if not (is_replica and server.writable and dialect_of(server).mariadb):
+        return False
+    return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
+
+
+def fence(run: Run) -> Procedure[FenceResult]:
+    fenced = yield from execute(fence_step(run.old_primary))
+    if not isinstance(fenced, FenceResult) or not fenced.done:
+        raise Abort(f"it was not made read-only: {fenced.error or fenced.outcome}")
+    return fenced
+
+
+def fence_and_compare(run: Run) -> Procedure[None]:
+    fenced = yield from fence(run)
+    verified = yield from execute(Step(0, StepKind.VERIFY, run.recovery.successor))
+    loss, extra = actual_loss(run.recovery, fenced, verified.reading)
+    run.update(loss=loss, extra=extra)
+
+
+def require(step: Step) -> Procedure[None]:
+    result = yield from execute(step)
+    if not result.done:
+        refusal = result.refusal if isinstance(result, GuardResult) else None
+        raise Abort(f"{step.kind.value} at {step.instance}: {result.error}", refusal)

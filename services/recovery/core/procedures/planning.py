@@ -1,0 +1,48 @@
+"""Plans any recovery: calls the planner for its kind. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.failover import other_of_pair, plan_co_primary, plan_failover, plan_forced
+from services.recovery.core.procedures.rebuild import plan_rebuild
+from services.recovery.core.procedures.reconcile import plan_reconcile
+from services.recovery.core.procedures.reconnect import plan_reconnect
+from services.recovery.core.procedures.rejoin import plan_rejoin
+from services.recovery.core.procedures.relocate import is_group_member, plan_group_member, plan_intermediate
+from services.recovery.core.procedures.reopen import plan_writable
+from services.recovery.core.procedures.switchover import plan_switchover
+from services.recovery.core.situation import Situation
+
+_PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
+    RecoveryKind.DEAD_PRIMARY: plan_failover,
+    RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary,
+    RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
+    RecoveryKind.DEAD_GROUP_MEMBER: plan_group_member,
+    RecoveryKind.RECONCILE: plan_reconcile,
+    RecoveryKind.READ_ONLY_PRIMARY: plan_writable,
+    RecoveryKind.RESTARTED_PRIMARY: plan_writable,
+    RecoveryKind.REJOIN: plan_rejoin,
+    RecoveryKind.REBUILD: plan_rebuild,
+    RecoveryKind.RECONNECT: plan_reconnect,
+    RecoveryKind.FORCED_FAILOVER: plan_forced,
+    RecoveryKind.FORCED_TAKEOVER: plan_forced,
+    RecoveryKind.SWITCHOVER: plan_switchover,
+}
+
+
+def decide(situation: Situation) -> Plan:
+    """Return the decision that a procedure needs: what is chosen and why. `dry_run.plan` adds the procedure's steps."""
+    return _PLANNERS[situation.kind](situation)
+
+
+def kind_if_dead(situation: Situation) -> RecoveryKind:
+    """Return the kind of recovery for the death of an instance, from its role in the topology."""
+    if is_group_member(situation.primary):
+        return RecoveryKind.DEAD_GROUP_MEMBER
+    if other_of_pair(situation) is not None:
+        return RecoveryKind.DEAD_CO_PRIMARY
+    return RecoveryKind.DEAD_INTERMEDIATE if situation.primary.sources else RecoveryKind.DEAD_PRIMARY

@@ -1,0 +1,75 @@
+"""Makes a read-only primary writable. Pure.
+
+Servers should start read-only, because a server that was down cannot know whether it was replaced. So primacy must make
+a restarted primary writable if the record of its cluster still names it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from services.recovery.core import sequences
+from services.recovery.core.durability import before_writes
+from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.operations import SetReadOnly
+from services.recovery.core.procedures.in_order import in_order
+from services.recovery.core.procedures.promotion import stop_other_writers
+from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.safety.loss import flushes_each_commit
+from services.recovery.core.situation import Situation, instance_of, silence
+from services.shared.topology.instance import Instance
+
+
+def reopen(run: Run) -> Procedure[None]:
+    """Make a read-only primary writable."""
+    steps = _remaining_steps(run, StepKind.MAKE_WRITABLE)
+    yield from stop_other_writers(run)
+    yield from in_order(run, steps)
+
+
+def _remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
+    """Return the steps of a new plan; none if a former leader has completed those of this kind."""
+    plan = plan_writable(run.situation())
+    if plan.refusal is PlanRefusal.NOTHING_TO_DO and run.recovery.last_step(kind) is not None:
+        return ()
+    run.update(successor=run.decide(plan).chosen, loss=plan.loss)
+    return plan.steps
+
+
+def plan_writable(situation: Situation) -> Plan:
+    """Plan to make a read-only primary writable, whether it has restarted or not."""
+    primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
+    setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"
+    if not getattr(situation.policy, setting):
+        return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
+    if silent := silence(primary):
+        return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
+    if primary.read_only is not True:
+        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
+    if primary.group is not None:
+        reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
+        return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
+    # A power cut can restore the channel that a promotion has removed. That of a co-primary stays.
+    sources = [instance_of(situation.snapshot, source) for source in primary.sources]
+    partner = next((source.key for source in sources if restarted and primary.key in source.sources), None)
+    for source in sources:
+        is_member = source.key in (situation.former_primaries or ()) or not silence(source)
+        is_restored = restarted and is_member and source.cluster_id == primary.cluster_id and partner is None
+        if not is_restored and source.key != partner:
+            return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}")
+    operations = (*before_writes(situation, primary), SetReadOnly(False))
+    steps = [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
+    if sources and partner is None:
+        steps.insert(0, step_on(primary, StepKind.DETACH, sequences.remove_channels(primary)))
+    return situation.plan(primary.key, steps, _loss(primary) if restarted else NO_PROMOTION)
+
+
+def _loss(primary: Instance) -> Loss:
+    """Return what the restart may have lost: without a flush at each commit, the last transactions may be gone."""
+    if flushes_each_commit(primary):
+        return Loss(
+            LossState.PROVEN_NONE, "", "it flushes each commit, and no other server has transactions that it lacks"
+        )
+    return Loss(LossState.UNKNOWN, "", "it is not known to flush each commit: it may have lost the last ones")
