@@ -358,7 +358,8 @@ class Nemesis:
         has_writer = any(member.admits(Account.APPLICATION) for member in members)
         if has_writer or self._checker.open_recoveries or replica not in members or replica in self._cluster.strays:
             return
-        if await self._detach(replica):
+        # A former primary that has not rejoined needs `primacy pause`; see docs/how-to/by-hand.md.
+        if not replica.channel.is_stopped and await self._detach(replica):
             self._world.note(f"an operator promotes {replica}")
             self._checker.on_promoted_by_hand(replica)
             self._fleet.write_directly(replica)

@@ -123,11 +123,11 @@ def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     """
     if members.takes_no_writes(primary):
         return promoted.is_recorded_process or not primary.surplus(promoted)
-    # No node has seen the outage, but the primary has restarted, and has no replica left.
-    is_abandoned = (
-        primary.has_restarted and members.are_read_since_restart(primary) and not members.receives_from(primary)
-    )
-    return is_abandoned and promoted.is_recorded_process
+    if not (primary.has_restarted and promoted.is_recorded_process):
+        return False
+    # No node has read the member during the outage: that has only just ended, or the primary has no replica left.
+    is_abandoned = members.are_read_since_restart(primary) and not members.receives_from(primary)
+    return is_abandoned or members.has_just_started(primary)
 
 
 def _outlasts_claim(primary: Server, claimed: Server) -> bool:

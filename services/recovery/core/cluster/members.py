@@ -34,6 +34,8 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 _SILENCE: Final = timedelta(seconds=10)
 """A primary without a replica that could confirm its failure counts as failed after this time."""
+_JUST_STARTED: Final = timedelta(seconds=10)
+"""Two default poll intervals: until then, a reading of another member may show what happened before the start."""
 _CODES: Final = {
     RecoveryKind.DEAD_PRIMARY: "DeadMaster",
     RecoveryKind.FORMER_PRIMARY: "NeedsFence",
@@ -320,13 +322,15 @@ class Members:
         return any(replica.reading.last_check_valid and _receives(replica, source.key) for replica in replicas)
 
     def are_read_since_restart(self, primary: Server) -> bool:
-        """Return whether each replica has been probed since the present process of the primary started."""
+        """Return whether each direct replica has been probed since the present process of the primary started."""
         start_time = primary.reading.start_time if primary.reading is not None else None
-        replicas = (
-            server.instance for server in self.with_role(Role.REPLICA, Role.LEFT) if server.instance is not None
-        )
+        replicas = self.state.snapshot.direct_replicas(primary.key)
         probe_times = [replica.reading.last_checked_time for replica in replicas]
         return start_time is None or all(time is not None and time > start_time for time in probe_times)
+
+    def has_just_started(self, server: Server) -> bool:
+        start_time = server.reading.start_time if server.reading is not None else None
+        return start_time is not None and self.state.now - start_time < _JUST_STARTED
 
     def is_deserted(self, primary: Server, successor: Server) -> bool:
         """Return whether the primary has become a replica, or no server that responds but one has it as source."""
@@ -400,6 +404,8 @@ class Members:
         if primary is not None and finding.instance != primary.key:  # Its replicas may have been moved just now.
             return not any(server.is_outdated for server in self._servers.values())
         failed = state.snapshot.instances.get(finding.instance)
+        if primary is not None and primary.has_restarted and failed is not None and not failed.stalled:
+            return False  # The finding is about its former process.
         if failed is None or state.gate_time is None:
             return True
         probe_times = (failed.reading.last_attempted_check_time, failed.reading.last_checked_time)
