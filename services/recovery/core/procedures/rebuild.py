@@ -95,7 +95,10 @@ def plan_rebuild(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
     donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))
     if (donor := next(donors, None)) is None:
-        reason = f"no healthy server has a version from which {server.key} ({server.version}) can be cloned"
+        reason = (
+            f"no healthy server has a version from which {server.key} ({server.version}) can be cloned: run that"
+            f" version on another replica, or {primary.version} on {server.key}, or use a `rebuild` hook"
+        )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
     if donor is primary and _commits_wait(primary, situation):
