@@ -18,6 +18,7 @@ from tests.support.lab import Lab, LabInstance
 from tests.support.lab.replication import executed_gtids, has_applied, has_received_all
 from tests.support.outcome import writable
 from tests.support.recovery.lab_world import insert, rows
+from tests.support.recovery.writers import ends_with, overriding_writer, tries_again
 from tests.support.suite import Suite
 
 pytestmark = pytest.mark.timeout(240)
@@ -198,3 +199,28 @@ async def test_loss_of_a_primary_that_is_cut_off_is_corrected_when_it_returns(
             return not failover.extra.never_acknowledged
 
         await eventually(is_corrected, within=40, message=suite.logs)
+
+
+@pytest.mark.mariadb
+async def test_loss_of_a_switchover_is_corrected_if_a_client_overrides_tx_read_only(lab: Lab, tmp_path: Path) -> None:
+    p, _ = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    application = await overriding_writer(p)
+    settings = {
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": fleet.credentials.replication.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(fleet.credentials.replication.password_file(tmp_path)),
+    }
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+        await suite.settled(fleet)
+        with p.connect(account=fleet.credentials.app):
+            done = await command(suite, "switchover", p.endpoint)
+        assert done.code == 0, done
+        assert "warning: read_only does not apply to app@127.0.0.1" in done.out + done.err, done
+
+        async def is_stopped() -> bool:
+            count = application.count
+            await tries_again(application)
+            return application.count == count and await ends_with(p, (await failover_of(suite)).loss.gtid_set)
+
+        with application:
+            await eventually(lambda: application.count, within=10)
+            await eventually(is_stopped, within=40, message=suite.logs)
