@@ -55,7 +55,8 @@ from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.loss import unbound_warning
-from services.recovery.core.situation import Situation, dead_between, descendants_below
+from services.recovery.core.situation import Situation, dead_between, descendants_below, instance_of
+from services.shared.mysql.extra_transactions import is_logged_out_of_order
 from services.shared.registry.policy import Durability
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
 from services.shared.topology.codes import code_for
@@ -245,6 +246,10 @@ class Requests:
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
             reason = f"another server has the address of the primary {listed.endpoint}: see `primacy blockers`"
             return refused(situation, (), PlanRefusal.VETO, reason)
+        primary = instance_of(snapshot, present) if present and situation.kind is RecoveryKind.REJOIN else None
+        if primary is not None and is_logged_out_of_order(primary, situation.primary, situation.recorded_position):
+            reason = f"{present} has logged transactions of this server after its own, which the server would then skip"
+            return refused(situation, (), PlanRefusal.VETO, f"{reason}: `primacy rebuild {situation.failed}`")
         records = [record for record in self._state.records.values() if record.recovery.failed == situation.failed]
         newest = max(
             (record for record in records if record.recovery.extra), key=lambda record: record.log_index, default=None

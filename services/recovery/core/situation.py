@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.commands import FenceResult, RescueResult, StepResult
-from services.recovery.core.model.member import Member, Role
+from services.recovery.core.model.member import Member
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
 from services.recovery.core.operations import apply_all
@@ -139,7 +139,7 @@ class Situation:
         steps: The steps of this recovery so far.
         former_primaries: Members that must not take writes, by their roles; None: the cluster has no record.
         failed_uuid: Server UUID of the member that the record has at the address of `failed`; empty = none.
-        recorded_position: GTID set that the record says this member had as the primary; empty = none.
+        recorded_position: GTID set that the record says this member has had; empty = none.
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
@@ -178,10 +178,7 @@ class Situation:
 
     def about(self, member: Member | None) -> Situation:
         """Return the situation with what the record says of the member at the address of `failed`, if there is one."""
-        if member is None:
-            return self
-        position = member.position if member.role is Role.PRIMARY else ""
-        return replace(self, failed_uuid=member.server_uuid, recorded_position=position)
+        return replace(self, failed_uuid=member.server_uuid, recorded_position=member.position) if member else self
 
     @property
     def primary(self) -> Instance:

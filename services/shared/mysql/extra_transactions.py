@@ -125,6 +125,25 @@ def newest_by_server(positions: str) -> dict[tuple[int, int], int]:
     return newest
 
 
+def is_logged_out_of_order(primary: Instance, former: Instance, promoted_state: str) -> bool:
+    """Return whether a MariaDB primary has logged a transaction of its predecessor after one of its own.
+
+    That happens if a power cut restores its channel. A replica resumes after its last GTID, so the predecessor would
+    never receive what lies before that one in the log.
+
+    Args:
+        promoted_state: `gtid_binlog_state` of the primary when it replaced `former`; empty = not known.
+    """
+    if primary.mariadb_gtid_state is None or not promoted_state:
+        return False
+    logged, before = newest_by_server(primary.mariadb_gtid_state.binlog_state), newest_by_server(promoted_state)
+    return any(
+        number > before[domain, writer] and logged.get((domain, primary.server_id), 0) > before[domain, writer]
+        for (domain, writer), number in logged.items()
+        if writer == former.server_id and (domain, writer) in before
+    )
+
+
 def _executed(instance: Instance) -> GtidSet | None:
     """Return the last known executed GTID set of an instance; None = never read, or an unknown format."""
     if instance.flavor is None or (not instance.executed_gtid_set and instance.reading.last_seen_time is None):

@@ -23,6 +23,7 @@ from services.recovery.core.model.member import REPLACED, Role
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.situation import instance_of
+from services.shared.mysql.extra_transactions import is_logged_out_of_order
 from services.shared.registry.policy import Mode
 from services.shared.topology.instance import Instance
 
@@ -77,6 +78,13 @@ def _note_members(members: Members, primary: Server) -> None:
     for server in members.responding():
         if server.role is Role.REPLICA and members.role_of_source(server) in REPLACED:
             members.note(Row.STRANDED, server, role=Role.LEFT)
+    for server in members.with_role(Role.DEPOSED, Role.FENCED):
+        if (
+            server.reading
+            and primary.reading
+            and is_logged_out_of_order(primary.reading, server.reading, server.member.position)
+        ):
+            members.note(Row.REJOIN, server, role=Role.DIVERGED)
     for server in members.with_role(Role.CLAIMED):
         if server.is_silent and _outlasts_claim(primary, server):
             members.note(Row.CLAIM_ENDED, server, role=Role.DEPOSED)

@@ -113,6 +113,10 @@ def notes_of_publication(
             notes.append(replace(member, role=Role.DEPOSED))
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
             notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
+    replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
+    if replaced is not None and replaced.server_uuid != primary.server_uuid and primary.mariadb_gtid_state is not None:
+        inherited = primary.mariadb_gtid_state.binlog_state
+        notes.append(replace(replaced.without_back_off(), role=Role.DEPOSED, position=inherited))
     if recovery is not None and (record is None or not record.members):
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(Member(identity, recovery.failed, Role.DEPOSED))

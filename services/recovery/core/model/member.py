@@ -37,7 +37,8 @@ class Member:
             writable); 0 = not confirmed.
         failures: Number of procedures of `failed_kind` for it that have failed in a row.
         next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
-        position: A GTID set or position that it is known to have had; empty = not known.
+        position: A GTID set or position that it is known to have had; of a replaced MariaDB primary, the log state of
+            its successor at that time. Empty = not known.
     """
 
     server_uuid: str
