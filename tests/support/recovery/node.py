@@ -172,9 +172,10 @@ def dead_primary() -> FakeFleet:
 
 async def quiet(node: Node) -> None:
     """Let the node look at everything, several times over."""
-    for _ in range(50):
+    for turn in range(100):
         node.app.consider()
-        await asyncio.sleep(0)
+        # On a busy machine a survey is slow, and the next one is postponed beyond all of these turns.
+        await asyncio.sleep(node.app._pace.rest_s if turn == 50 else 0)
 
 
 def past_failover() -> Record:
