@@ -165,7 +165,7 @@ class Checker:
                 evidence = f"{server} is made writable without {len(rows)} acknowledged writes that {member} has"
                 self.violate(Violation.SECOND_PROMOTION if is_chosen else Violation.AVOIDABLE_LOSS, evidence)
         old = cluster.published
-        is_sound = old is cluster.rightful and old is not server and not cluster.lacking_on(old)
+        is_sound = old is cluster.rightful and old is not server and not (cluster.lacking_on(old) or old.has_lost_data)
         if is_sound and is_automatic and self._duration_s(("in service", old)) > age_s + 0.05:
             self.violate(Violation.NEEDLESS_FAILOVER, f"{old} is replaced, although it was in service before")
 
