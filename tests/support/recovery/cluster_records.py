@@ -22,7 +22,7 @@ def note(
     entries: dict[str, PublishedPrimary], cluster_id: str, notes: Sequence[Member], removed: Sequence[str] = ()
 ) -> None:
     """Add, replace or remove members of a cluster, if it has an entry."""
-    with _records(entries) as records:
+    with _records(entries, cluster_id, {note.server_uuid for note in notes}) as records:
         version = records.get(cluster_id).version
         records.update(1, 0, commands.UpdateCluster(1, cluster_id, version, tuple(map(_stored, notes)), tuple(removed)))
 
@@ -30,14 +30,15 @@ def note(
 def publish(entries: dict[str, PublishedPrimary], primary: PublishedPrimary, notes: Sequence[Member] = ()) -> None:
     """Replace the entry of a cluster with that of a new primary."""
     before = entries.get(primary.cluster_id)
-    with _records(entries) as records:
+    with _records(entries, primary.cluster_id, {primary.server_uuid, *(note.server_uuid for note in notes)}) as records:
         member = _stored(Member(primary.server_uuid, primary.endpoint, Role.PRIMARY))
         records.publish(1, primary.cluster_id, member, tuple(map(_stored, notes)), new_epoch=True)
         entries[primary.cluster_id] = replace(primary, version=0, pause=before.pause if before else None)
 
 
 @contextmanager
-def _records(entries: dict[str, PublishedPrimary]) -> Iterator[ClusterRecords]:
+def _records(entries: dict[str, PublishedPrimary], own_id: str, server_uuids: set[str]) -> Iterator[ClusterRecords]:
+    """Load the record of one cluster and those with any of these members; all would take long in a large fleet."""
     records = ClusterRecords(
         ClusterRecord(
             cluster_id,
@@ -48,6 +49,7 @@ def _records(entries: dict[str, PublishedPrimary]) -> Iterator[ClusterRecords]:
             tuple(ForgottenMember(uuid, "", 0) for uuid in sorted(entry.forgotten)),
         ).to_row()
         for cluster_id, entry in entries.items()
+        if cluster_id == own_id or any(member.server_uuid in server_uuids for member in entry.members)
     )
     yield records
     for cluster_id in records.changed_since(0):

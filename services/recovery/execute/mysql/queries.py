@@ -726,7 +726,7 @@ def rescue_channel(session: SqlSession) -> ReplicationChannel | None:
 
 def wait_for_gtids(session: SqlSession, gtid_set: str, within: timedelta) -> bool:
     wait = session.dialect.wait_for_gtids(gtid_set, within)
-    return bool(session.query(wait.sql(), within=timedelta(seconds=3))[0][0]["done"] == 0)
+    return any(row.get("done") == 0 for row in session.query(wait.sql(), within=timedelta(seconds=3))[0])
 
 
 def rows_written(session: SqlSession) -> tuple[str, ...]:
