@@ -247,8 +247,8 @@ def _writers_among(work: AnyWork, connection_ids: set[int]) -> list[int]:
     return sorted(connection_ids & (active | work.session.uncommitted()))
 
 
-def how_read_only(who: str | None) -> str:
+def how_read_only(unbound: str | None) -> str:
     """Return a text about how far a MariaDB server is read-only, from the result of `unbound_accounts`."""
-    if who is None:
+    if unbound is None:
         return "read-only for every account"
-    return f"read-only, but {who}" if who else "read-only"
+    return f"read-only, but {unbound}" if unbound else "read-only"
