@@ -100,6 +100,9 @@ PROCEDURES = {
         (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.RESTARTED_BESIDE_CLAIM, FENCE, "p"),
     ),
     "only replica is promoted": ((DEAD, BY_HAND), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
+    "only replica starts writable, and cannot be compared": (
+        (DEAD, replace(BY_HAND, executed_gtid_set="?", **RESTARTED)), Role.REPLICA, None,
+    ),
     "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
     "only this node misses the primary": ((DEAD, BY_HAND, B), Role.REPLICA, None),
     "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.FAILED, FENCE, "p")),

@@ -126,11 +126,12 @@ def _note_role(members: Members, server: Server, primary: Server) -> None:
 def _has_replaced(members: Members, promoted: Server, primary: Server) -> bool:
     """Return whether a member was promoted by hand in place of the primary, and not beside it.
 
-    Row 9 clears the process of a member that writes beside the primary. That may be a branch from long ago, so it must
-    lack nothing.
+    Row 9 clears the process of a member that writes beside the primary. That may be a branch from long ago, and a
+    process that is not recorded may have started without its data, so such a member must be known to lack nothing.
     """
     if members.takes_no_writes(primary):
-        return promoted.is_recorded_process or not primary.surplus(promoted)
+        lacking = primary.surplus(promoted)
+        return promoted.is_recorded_process or (lacking is not None and not lacking)
     if not (primary.has_restarted and promoted.is_recorded_process):
         return False
     # No node has read the member during the outage: that has only just ended, or the primary has no replica left.
