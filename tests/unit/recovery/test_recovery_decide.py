@@ -80,6 +80,10 @@ def test_cluster_in_order_is_settled() -> None:
     assert decided(UP, A, B) == Decision(is_settled=True, notes=[], removed=[])
 
 
+def test_restarted_member_that_cannot_be_compared_is_not_claimed() -> None:
+    assert not roles(decided(DEAD, replace(BY_HAND, executed_gtid_set="?", **RESTARTED)))
+
+
 PROCEDURES = {
     "deposed and writable": ((UP, BY_HAND), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
     "deposed, while the primary is down": ((DEAD, BY_HAND, ORPHAN), Role.DEPOSED, (Row.DEPOSED, FENCE, "a")),
@@ -100,9 +104,6 @@ PROCEDURES = {
         (replace(UP, **RESTARTED), BY_HAND), Role.REPLICA, (Row.RESTARTED_BESIDE_CLAIM, FENCE, "p"),
     ),
     "only replica is promoted": ((DEAD, BY_HAND), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
-    "only replica starts writable, and cannot be compared": (
-        (DEAD, replace(BY_HAND, executed_gtid_set="?", **RESTARTED)), Role.REPLICA, None,
-    ),
     "switchover by SQL": ((READ_ONLY, BY_HAND, B), Role.REPLICA, (Row.ADOPT, RecoveryKind.DEAD_PRIMARY, "p")),
     "only this node misses the primary": ((DEAD, BY_HAND, B), Role.REPLICA, None),
     "blank server is writable": ((BLANK, A), Role.REPLICA, (Row.FAILED, FENCE, "p")),
