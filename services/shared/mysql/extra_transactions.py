@@ -134,7 +134,7 @@ def is_logged_out_of_order(primary: Instance, former: Instance, promoted_state: 
     Args:
         promoted_state: `gtid_binlog_state` of the primary when it replaced `former`; empty = not known.
     """
-    if primary.mariadb_gtid_state is None or not promoted_state:
+    if primary.mariadb_gtid_state is None or not promoted_state or primary.server_id == former.server_id:
         return False
     logged, before = newest_by_server(primary.mariadb_gtid_state.binlog_state), newest_by_server(promoted_state)
     return any(

@@ -357,11 +357,16 @@ async def test_two_updates_of_a_member_at_once_are_both_made(group: Group) -> No
 
 async def test_update_of_a_member_is_refused_after_another_change(group: Group) -> None:
     leader = await group.leader()
-    first = await leader.group.UpdateMember(pb.UpdateMemberRequest(member=pb.Member(member_id=1, site="a")), timeout=10)
-    request = pb.UpdateMemberRequest(
-        member=pb.Member(member_id=1, site="b"), expected_configuration_index=first.configuration_index
-    )
-    await leader.group.UpdateMember(request, timeout=10)
+    request = pb.UpdateMemberRequest(member=pb.Member(member_id=1, site="b"))
+
+    async def is_updated() -> bool:
+        first = pb.UpdateMemberRequest(member=pb.Member(member_id=1, site="a"))
+        request.expected_configuration_index = (await leader.group.UpdateMember(first, timeout=10)).configuration_index
+        await leader.group.UpdateMember(request, timeout=10)
+        return True
+
+    # A new group still changes its configuration by itself.
+    await eventually(is_updated, within=20, retry_on=grpc.aio.AioRpcError)
     request.member.site = "c"
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await leader.group.UpdateMember(request, timeout=10)

@@ -178,7 +178,8 @@ def _without(record: ClusterRecord, server_uuids: set[str]) -> ClusterRecord:
 
 
 def _after_publication(member: ClusterMember) -> ClusterMember:
-    return replace(_without_back_off(member), role=_AFTER_PUBLICATION.get(member.role, member.role))
+    position = "" if member.role is Role.PRIMARY else member.position  # It is from the start of its epoch.
+    return replace(_without_back_off(member), role=_AFTER_PUBLICATION.get(member.role, member.role), position=position)
 
 
 def _without_back_off(member: ClusterMember) -> ClusterMember:

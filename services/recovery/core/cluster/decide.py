@@ -106,7 +106,9 @@ def _note_role(members: Members, server: Server, primary: Server) -> None:
         case Role.REPLICA | Role.LEFT if server.is_promoted_by_hand:
             if _has_replaced(members, server, primary):
                 members.note(Row.PROMOTED_BY_HAND, server, role=Role.CLAIMED)
-            elif primary.takes_writes and not primary.has_restarted:
+            elif primary.takes_writes and not (
+                primary.has_restarted or members.has_restarted_as_former_primary(server)
+            ):
                 members.note(Row.TWO_WRITERS, server, process=0)
         case Role.REPLICA | Role.LEFT if not server.has_started_writable:
             process = server.process if reading.read_only else 0
@@ -181,7 +183,7 @@ def _fences(members: Members, primary: Server) -> Iterator[Action]:
         if server.role in REPLACED:
             row = Row.DEPOSED if server.role is Role.DEPOSED else Row.FENCE_LIFTED
             reason = f"it takes writes, but has the role `{server.role.value}`"
-        elif server.has_started_writable:
+        elif server.has_started_writable or (primary.takes_writes and members.has_restarted_as_former_primary(server)):
             row, reason = Row.STARTED_WRITABLE, "it is a replica, and has started writable"
         elif server.is_read_only and members.was_primary(server):
             row, reason = Row.FENCE_LIFTED, "privileged clients still write to this former primary"

@@ -77,7 +77,8 @@ def resumption(record: PublishedPrimary, servers: Sequence[Instance]) -> Declara
             role = Role.LEFT if reading is not None and reading.read_only else Role.DEPOSED
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
-        notes.append(Member(member.server_uuid, member.endpoint, role, position=member.position))
+        position = "" if member.role is Role.PRIMARY else member.position
+        notes.append(Member(member.server_uuid, member.endpoint, role, position=position))
     update = RecordUpdate(notes=tuple(notes), resume=True)
     return replace(declaration, effects=(*declaration.effects, "automatic recovery is on again"), update=update)
 

@@ -280,10 +280,22 @@ class Members:
     def was_primary(self, server: Server) -> bool:
         return self.record is not None and server.member.server_uuid in self.record.former_uuids
 
+    def has_restarted_as_former_primary(self, server: Server) -> bool:
+        """Return whether a replica may be in its old state as the primary: a power cut can remove a new channel."""
+        return (
+            server.role in (Role.REPLICA, Role.LEFT)
+            and server.has_restarted
+            and self.was_primary(server)
+            and not self.is_declared_partner(server)
+        )
+
+    def is_declared_partner(self, server: Server) -> bool:
+        return self.record is not None and self.record.partner == server.member.server_uuid
+
     def is_partner(self, server: Server) -> bool:
         """Return whether a member is the declared co-primary, and it and the primary receive from each other."""
         primary = self.primary.instance if self.primary is not None else None
-        if self.record is None or self.record.partner != server.member.server_uuid or not (primary and server.reading):
+        if not (self.is_declared_partner(server) and primary and server.reading):
             return False
         return _receives(server.reading, primary.key) and _receives(primary, server.key)
 
