@@ -62,7 +62,7 @@ class HealthServicer(health_pb2_grpc.HealthServicer):
             if answer != last_sent:
                 yield answer
                 last_sent = answer
-            if self._stopping:
+            if self._stopping and not changed.is_set():  # The stop may have begun while the answer was sent.
                 return
             await changed.wait()
 
