@@ -335,14 +335,11 @@ async def role_that_people_move_is_followed_by_the_directory(
     before = (await suite.node(1).primaries())[old.endpoint]
     recoveries = len(await suite.node(1).recoveries())
     await old.execute("SET GLOBAL super_read_only = ON")
-    for statement in (
-        "STOP REPLICA",
-        "RESET REPLICA ALL",
-        "SET GLOBAL super_read_only = OFF",
-        "SET GLOBAL read_only = OFF",
-    ):
-        await new.execute(statement)
+    await new.execute("STOP REPLICA", "RESET REPLICA ALL")
     await replicate(old, new)
+    # A writer that is seen before its predecessor follows it is adopted by a recovery.
+    await seen(suite, lambda known: reads_from(known, old) == [new.endpoint] and known[old.endpoint].read_only)
+    await new.execute("SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF")
 
     async def told() -> primary_pb2.Primary | None:
         return (await suite.node(1).primaries()).get(new.endpoint)

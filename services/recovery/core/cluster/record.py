@@ -111,6 +111,8 @@ def notes_of_publication(
             continue
         if server.key in doubtful:
             notes.append(replace(member, role=Role.DEPOSED))
+        elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
+            notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
             notes.append(replace(member, role=Role.LEFT if server.key in moved else Role.REPLICA))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
