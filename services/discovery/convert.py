@@ -59,17 +59,13 @@ _forgotten_from_proto = mapping(ForgottenMember, journal_pb2.ForgottenMember)[1]
 
 def directory_entry_from_proto(record: journal_pb2.ClusterRecord) -> DirectoryEntry:
     """Return what discovery needs of the record of a cluster."""
-    primary, former = record.primary, {former.server_uuid for former in record.primary.former}
+    primary = record.primary
     return DirectoryEntry(
         cluster_id=primary.cluster_id,
         alias=primary.alias,
         server_uuid=primary.server_uuid.lower(),
         epoch=primary.epoch,
-        former_uuids=tuple(
-            member.server_uuid.lower()
-            for member in record.members
-            if member.server_uuid in former or member.role == member.ROLE_COPYING
-        ),
+        member_uuids=tuple(member.server_uuid.lower() for member in record.members),
         endpoint=key_from_proto(primary.endpoint) if primary.endpoint and record.members else None,
         forgotten=tuple(map(_forgotten_from_proto, record.forgotten)),
     )

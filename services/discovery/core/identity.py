@@ -33,7 +33,7 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
         homes = {reporter.cluster_id for reporter in named_by}
         # A copied data directory has the UUID of another server: that is a mistake, not a claim.
         claims = () if not homes else (
-            _why_not_this_primary(topology, probed, homes) if not probed.sources else "",
+            _why_not_this_member(topology, probed, homes) if not probed.sources else "",
             _why_not_this_server(topology, probed, homes, (topology.endpoints.server_at(probed),), named_by),
             _why_no_replica(topology, probed, homes, probed.sources),
             _why_no_member(topology, probed, homes),
@@ -41,7 +41,7 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
         return next(filter(None, claims), "")
     homes = {old.cluster_id}
     is_other = identity_of(old) != identity_of(probed)
-    if is_other and (reason := _why_not_this_primary(topology, probed, homes)):
+    if is_other and (reason := _why_not_this_member(topology, probed, homes)):
         return reason
     if is_other:
         keys = (*sorted(topology.endpoints.with_uuid(probed.server_uuid)), topology.endpoints.server_at(probed))
@@ -53,11 +53,11 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
             return reason
         named = {channel.source_uuid for channel in probed.channels if channel.source in new}
         if any(
-            topology.published_cluster(uuid) not in ("", *homes)
+            topology.recorded_cluster(uuid) not in ("", *homes)
             for uuid in named
             if not topology.endpoints.with_uuid(uuid)
         ):
-            return f"it claims to replicate from an unknown primary of another cluster; {_remedy(probed)}"
+            return f"it claims to replicate from an unknown member of another cluster; {_remedy(probed)}"
     if probed.group is not None and (old.group is None or old.group.name != probed.group.name):
         return _why_no_member(topology, probed, homes)
     return ""
@@ -67,10 +67,10 @@ def _remedy(probed: Instance) -> str:
     return f"if this is right: `primacy forget {probed.key}`, then `primacy discover {probed.key}`"
 
 
-def _why_not_this_primary(topology: Topology, probed: Instance, homes: Collection[str]) -> str:
-    if topology.published_cluster(probed.server_uuid) in ("", *homes):
+def _why_not_this_member(topology: Topology, probed: Instance, homes: Collection[str]) -> str:
+    if topology.recorded_cluster(probed.server_uuid) in ("", *homes):
         return ""
-    return f"it has the server UUID of a primary of another cluster; {_remedy(probed)}"
+    return f"it has the server UUID of a member of another cluster; {_remedy(probed)}"
 
 
 def _why_not_this_server(

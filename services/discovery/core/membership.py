@@ -35,7 +35,7 @@ class KnownPrimaries:
 
     def __init__(self, entries: Iterable[DirectoryEntry] = ()) -> None:
         self._by_id = {entry.cluster_id: entry for entry in entries}
-        self._former = {uuid: entry.cluster_id for entry in self._by_id.values() for uuid in entry.former_uuids}
+        self._members = {uuid: entry.cluster_id for entry in self._by_id.values() for uuid in entry.member_uuids}
         self._present = {entry.server_uuid: entry.cluster_id for entry in self._by_id.values() if entry.server_uuid}
 
     def with_changed(self, entries: Iterable[DirectoryEntry]) -> KnownPrimaries:
@@ -43,8 +43,8 @@ class KnownPrimaries:
         return KnownPrimaries({**self._by_id, **{entry.cluster_id: entry for entry in entries}}.values())
 
     def cluster_of(self, server_uuid: str) -> str | None:
-        """Return the cluster of which a server is the primary, or else a member without a source."""
-        return self._present.get(server_uuid) or self._former.get(server_uuid)
+        """Return the cluster of which a server is the primary, or else another member."""
+        return self._present.get(server_uuid) or self._members.get(server_uuid)
 
     @property
     def primaries(self) -> dict[InstanceKey, str]:
@@ -133,8 +133,8 @@ class Membership:
         """The endpoints of the published primaries."""
         return self._directory.primaries.keys()
 
-    def published_cluster(self, server_uuid: str) -> str:
-        """Return the cluster of which a server is or was the published primary; empty = none."""
+    def recorded_cluster(self, server_uuid: str) -> str:
+        """Return the cluster whose record has a server; empty = none."""
         return self._directory.cluster_of(server_uuid) or ""
 
     def missing_primaries(self) -> dict[InstanceKey, str]:
@@ -148,7 +148,7 @@ class Membership:
         concerned: set[InstanceKey] = set()
         for entry in entries:
             concerned |= self._members.get(entry.cluster_id, set())
-            for uuid in (entry.server_uuid, *entry.former_uuids):
+            for uuid in (entry.server_uuid, *entry.member_uuids):
                 concerned |= self._graph.known_under(uuid)
         return concerned
 

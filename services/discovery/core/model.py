@@ -110,8 +110,7 @@ class DirectoryEntry:
     Attributes:
         alias: Its alias; empty = none.
         epoch: Grows with each change of the primary.
-        former_uuids: The members that belong to the cluster without a source: former primaries, and servers to which
-            a copy has begun.
+        member_uuids: The members of its record. One that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
     """
 
@@ -119,7 +118,7 @@ class DirectoryEntry:
     alias: str
     server_uuid: str
     epoch: int
-    former_uuids: tuple[str, ...] = ()
+    member_uuids: tuple[str, ...] = ()
     endpoint: InstanceKey | None = None
     forgotten: tuple[ForgottenMember, ...] = ()
 

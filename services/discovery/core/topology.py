@@ -367,9 +367,9 @@ class Topology:
         """Return the instances of a cluster; empty for an unknown one."""
         return self._membership.members(cluster_id)
 
-    def published_cluster(self, server_uuid: str) -> str:
-        """Return the cluster that has, or had, this server as its published primary; empty = none."""
-        return self._membership.published_cluster(server_uuid)
+    def recorded_cluster(self, server_uuid: str) -> str:
+        """Return the cluster whose record has a server; empty = none."""
+        return self._membership.recorded_cluster(server_uuid)
 
     def missing_primaries(self) -> Mapping[InstanceKey, str]:
         """Return the endpoints and server UUIDs of published primaries that this node has never read."""

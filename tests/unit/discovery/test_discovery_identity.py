@@ -111,7 +111,7 @@ def test_replica_of_a_forgotten_primary_of_another_cluster_stays_where_it_was() 
             await asyncio.sleep(10)
             x, y = (watched.topology.instances[key(name)] for name in "xy")
             assert x.cluster_id == y.cluster_id
-            assert "unknown primary of another cluster" in x.reading.error
+            assert "unknown member of another cluster" in x.reading.error
 
     run_virtually(scenario())
 
