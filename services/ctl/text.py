@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import enum
+import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import groupby
 from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
@@ -71,6 +73,34 @@ def indent(lines: Sequence[Line], by: int = 2) -> list[Line]:
     return [line(" " * by, text) for text in lines]
 
 
+COLUMNS: Final = 80
+_WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
+"""A command between backticks counts as one word, so that it can be copied from one line."""
+
+
+def wrapped(lines: Iterable[Line], hang: int = 2) -> list[Line]:
+    """Return lines broken between words to fit `COLUMNS`; a continuation is indented by `hang` more than its start."""
+    return [part for content in lines for part in _wrapped(content, hang)]
+
+
+def _wrapped(content: Line, hang: int) -> Iterator[Line]:
+    text = "".join(span.text for span in content)
+    moods = [span.mood for span in content for _ in span.text]
+    margin = " " * (len(text) - len(text.lstrip(" ")) + hang)
+
+    def part(start: int, end: int) -> Line:
+        runs = groupby(range(start, end), key=moods.__getitem__)
+        return line(margin if start else "", *(Span("".join(text[at] for at in run), mood) for mood, run in runs))
+
+    start = end = 0
+    for word in _WORD.finditer(text):
+        if end and word.end() - start + (len(margin) if start else 0) > COLUMNS:
+            yield part(start, end)
+            start = word.start()
+        end = word.end()
+    yield part(start, end)
+
+
 def columns(rows: Sequence[Sequence[Cell]], gap: int = 2) -> list[Line]:
     """Return rows as lines with aligned cells; the last cell of a row is not padded."""
     cells = [[line(cell) for cell in row] for row in rows]
@@ -122,7 +152,12 @@ def tree_line(content: Cell, below: Iterable[TreeLine | Cell] = ()) -> TreeLine:
 
 def drawn(trees: Iterable[TreeLine], gap: int = 1) -> list[Line]:
     """Return trees as lines, one below the other, with `gap` spaces between two cells."""
-    return columns([row for tree in trees for row in _rows(tree, "", "")], gap)
+    return columns(tree_rows(trees), gap)
+
+
+def tree_rows(trees: Iterable[TreeLine]) -> list[Sequence[Cell]]:
+    """Return the cells of each line of trees, from top to bottom; the first span of each is its connector."""
+    return [row for tree in trees for row in _rows(tree, "", "")]
 
 
 def _rows(tree: TreeLine, head: str, below: str) -> Iterator[Sequence[Cell]]:

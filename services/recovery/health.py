@@ -25,8 +25,10 @@ from services.recovery.core.health import readiness
 from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready
 from services.recovery.core.health.readiness import DryRun
+from services.recovery.core.health.story import ClusterFacts, story_of
 from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.messages.convert import pause_to_proto, rehearsal_to_proto, roles_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
@@ -47,6 +49,7 @@ _CPU_SHARE, _CPU_BURST_S = 0.05, 0.5
 _REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
 """Interval of rehearsals while only positions change: the least one, and that of a large fleet."""
 _MOST_UNREAD: Final = 120
+_IN_PROGRESS: Final = (BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +92,8 @@ class HealthMonitor:
         self._logins: Mapping[str, Condition] = {}
         self._rebuild_obstacles: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
+        self._held: Mapping[str, Sequence[BlockedFinding]] = {}
+        """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
         self._remedies: Mapping[str, Mapping[str, str]] = {}
         self._agents: Mapping[str, Reports] = {}
         self._assessed: dict[str, object] = {}
@@ -192,10 +197,14 @@ class HealthMonitor:
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
         self._rebuild_obstacles = view.rebuild_obstacles
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
+        self._held = held = defaultdict[str, list[BlockedFinding]](list)
         self._remedies = remedies = defaultdict[str, dict[str, str]](dict)
         for wait in self._app.waits:
             if wait.is_alarm:
                 blocked[wait.blocked.cluster_id].append(wait.on_leader)
+                is_unconfirmed = wait.action is not None and wait.action.kind in (None, RecoveryKind.RECONNECT)
+                if not is_unconfirmed and wait.on_leader.blocker not in _IN_PROGRESS:
+                    held[wait.blocked.cluster_id].append(wait.on_leader)
             if wait.has_remedy and wait.on_leader.blocker is not BlockerKind.NOT_LEADER:
                 remedies[wait.blocked.cluster_id][str(wait.blocked.instance)] = wait.on_leader.unblocks
         self._agents = agents = defaultdict[str, dict[InstanceKey, pb.AgentReport]](dict)
@@ -261,8 +270,14 @@ class HealthMonitor:
             health.agents[str(key)].CopyFrom(report)
         if primary:
             health.agents_summary = agents_summary(reports, primary.key, members, policy)
+        history = state.history_of(cluster_id)
         if rehearsed and rehearsed.summary:
             health.rehearsal.CopyFrom(rehearsed.summary)
+            outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
+            if outage := next(filter(None, outages), None):
+                health.rehearsal.expected_outage.FromTimedelta(outage)
+        facts = ClusterFacts(published, members, policy, history, self._held.get(cluster_id, ()), now)
+        health.story.CopyFrom(story_of(health, facts))
         return health
 
     def _rehearsal(self, cluster_id: str, primary: Instance, fleet_size: int) -> _Rehearsed | None:

@@ -33,6 +33,7 @@ from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account, Session
 from tests.simulation.model.world import World
 from tests.simulation.node import Node
+from tests.simulation.remedies import why_not_runnable
 
 _SAMPLE_S: Final = 0.5
 _EVIDENCE_S: Final = 20.0
@@ -313,6 +314,7 @@ class Checker:
                 if cluster.cluster_id:
                     self._sample_writers(cluster)
                     self._sample_verdicts(cluster)
+                    self._sample_remedies(cluster)
 
     def _lasts(self, condition: Hashable, holds: object) -> bool:
         """Record whether a condition holds; return whether it has done so for longer than evidence may take."""
@@ -352,6 +354,14 @@ class Checker:
         for node in self.nodes:
             if self._lasts(("healthy", cluster, node), defect and node in healthy):
                 self.violate(Violation.FALSE_HEALTHY, f"{node} calls {cluster.name} healthy, but {defect}")
+
+    def _sample_remedies(self, cluster: Cluster) -> None:
+        verdicts = (node.recovery.health.clusters.get(cluster.cluster_id) for node in self.nodes if node.recovery)
+        for health in filter(None, verdicts):
+            causes = (cause for condition in health.conditions for cause in (condition, *condition.further_causes))
+            for remedy in (health.story.action, *health.story.alternatives, *(cause.remedy for cause in causes)):
+                if problem := why_not_runnable(remedy):
+                    self.violate(Violation.USELESS_REMEDY, problem)
 
     # After the faults.
 

@@ -161,7 +161,7 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
 
 _K: Final = FindingKind
 _CUT_OFF: Final = "restore the network path to it, if only this node cannot reach it"
-_PROVEN: Final = f"wait: when no replica reaches it after the failure timeout, it counts as dead; or {_CUT_OFF}"
+_PROVEN: Final = f"wait until the failure timeout has ended: it is replaced if no replica reaches it; or {_CUT_OFF}"
 _RECONNECTED: Final = (
     "wait: recovery restarts the IO threads of its replicas, and if none can reconnect, it counts as dead; "
     f"or {_CUT_OFF}"
@@ -207,7 +207,7 @@ def remedy(kind: FindingKind, instance: InstanceKey) -> str:
     advice = way_out(kind)
     if advice:
         return advice
-    return f"`primacy recover {instance}`; `primacy blockers` shows why it does not start automatically"
+    return f"`primacy recover {instance}` starts its recovery; or `primacy blockers` shows why none starts"
 
 
 def way_out(kind: FindingKind) -> str:

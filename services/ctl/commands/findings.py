@@ -22,6 +22,7 @@ from services.ctl.views.findings import (
     attempts_lines,
     blockers_lines,
     changes_lines,
+    conclusion_lines,
     explain_lines,
     findings_lines,
     is_alarm,
@@ -123,21 +124,19 @@ async def explain(
     cluster: Annotated[
         bool, typer.Option("--cluster", help="Treat the argument as a cluster, even if it looks like HOST:PORT.")
     ] = False,
-    full: Annotated[
-        bool, typer.Option("--full", help="For rules that do not apply, also show the conditions that are met.")
-    ] = False,
+    full: Annotated[bool, typer.Option("--full", help="Also show the readings, and every rule and gate.")] = False,
 ) -> None:
     """Explain why a server has a finding, or has none.
 
-    Shows the last readings of the servers and the views of all nodes. Then every rule of the analysis in order, with
-    its conditions (+ met, - not met) and the observed values; for a rule that does not apply, only the conditions that
-    are not met. Then what suppresses the finding and, if its recovery is blocked, every gate and what would open it.
-    JSON output has all details.
+    Shows the finding, what keeps primacy from acting, and what to do. With --full: the last readings of the servers and
+    the views of all nodes; every rule of the analysis in order, with its conditions (+ met, - not met) and the observed
+    values; and every gate, with what would open it. JSON output has all details.
     """
     explanations = await _explain(session.suite, subject, only_cluster=cluster)
     blocked = _about(explanations, await blocked_findings(session.suite))
     value = {"explanations": explanations, "blocked": blocked or [], "blocked_known": blocked is not None}
-    session.show(lambda: explain_lines(explanations, blocked, utc_now(), full=full), value)
+    view = explain_lines if full else conclusion_lines
+    session.show(lambda: view(explanations, blocked, utc_now()), value)
 
 
 async def _explain(suite: Suite, subject: str, *, only_cluster: bool) -> list[analysis_pb2.Explanation]:

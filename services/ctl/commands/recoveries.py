@@ -26,6 +26,7 @@ from services.ctl.arguments import (
 )
 from services.ctl.client import DISCOVERY, NOTIFICATIONS, RECOVERY, Suite, known_nodes
 from services.ctl.failure import CtlError, Exit
+from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import Line, bad, good, line, strong, warn
 from services.ctl.views.plan import progress_line
@@ -112,6 +113,7 @@ async def show_started(session: CommandSession, begun: pb.Recovery, wait_s: floa
 _LOOK_AGAIN_S: Final = 1.0
 _ID_LENGTH: Final = 32  # Of a UUID without hyphens.
 _START: Final = re.compile(r"[0-9a-fA-F-]{4,}")
+_SCREEN: Final = 10
 _MOST: Final = 1000  # Recoveries in one answer; the group keeps no more.
 
 
@@ -155,7 +157,9 @@ async def recoveries(
     unacknowledged: Annotated[
         bool, typer.Option("--unacknowledged", help="Only recoveries that are not acknowledged.")
     ] = False,
-    limit: Annotated[int, typer.Option(min=1, max=_MOST, help="Maximum number of recoveries.")] = 100,
+    limit: Annotated[
+        int | None, typer.Option(min=1, max=_MOST, help="Maximum number of recoveries; default: 10, in JSON 100.")
+    ] = None,
 ) -> Exit:
     """List recoveries, or show one step by step.
 
@@ -170,7 +174,7 @@ async def recoveries(
         states=[choice.value_on_the_wire for choice in state or ()],
         automatic=None if requested is None else not requested,
         unacknowledged=unacknowledged,
-        page_size=limit,
+        page_size=limit or (_SCREEN if session.output is OutputFormat.TEXT and not watch else 100),
     )
     if since:
         request.since_time.FromDatetime(utc_now() - timedelta(seconds=parse_seconds(since)))
@@ -178,7 +182,8 @@ async def recoveries(
         return await _show_one(session, await _whole_id(session.suite, recovery_id), watch=watch)
     if not watch:
         records = await list_recoveries(session.suite, request)
-        session.show(lambda: recoveries_lines(records), {"recoveries": records})
+        more = [line("--limit shows older ones")] if len(records) == request.page_size else []
+        session.show(lambda: [*recoveries_lines(records), *more], {"recoveries": records})
         return Exit.OK
     async for recovery in changes(session.suite, request):
         session.show(partial(recoveries_lines, (recovery,)), recovery)

@@ -68,9 +68,9 @@ async def status(
 ) -> Exit:
     """Show whether clusters and nodes are healthy.
 
-    Shows the evidence, and what a failover would do now. Exit code 0 only if the verdict is healthy; 4 if no node
-    returns a verdict; otherwise 5. With --full, one line per node: role, term, lease, voters in contact, log
-    committed/applied, services.
+    Shows whether writes work, what was lost, whether each cluster is protected, and what to do. Exit code 0 only if the
+    verdict is healthy; 4 if no node returns a verdict; otherwise 5. With --full, every condition with its evidence, and
+    one line per node: role, term, lease, voters in contact, log committed/applied, services.
     """
     suite, failure = session.suite, Exit.WRONG
     try:

@@ -84,9 +84,9 @@ async def topology(
 ) -> Exit:
     """Draw clusters as trees of their servers.
 
-    More than ten clusters are listed with one line each, the worst first. In brackets: [lag,status,version,rw|ro,binlog
-    format,>>,GTID,semi:...]; `-` = not applicable, `?` = not known, `>>` = logs replicated transactions. After the
-    brackets: problems.
+    More than ten clusters are listed with one line each, the worst first. SEMI-SYNC is `waits` where commits wait for
+    replicas, `acks` on a replica that acknowledges them, and `inactive` if it is enabled but not working. `-` = not
+    applicable, `?` = not known. Problems and unusual settings are noted below each server.
     """
     if snapshot:
         if watch or cluster:

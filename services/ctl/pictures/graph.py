@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from services.ctl.text import Line, Mood, plain, printable
-from services.ctl.views.topology import Branch, bracket, by_cluster, grow, notes, status
+from services.ctl.text import Line, Mood, printable
+from services.ctl.views.topology import Branch, by_cluster, grow, notes, properties, status
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -22,7 +22,7 @@ class Card:
 
     Attributes:
         name: `host:port`.
-        facts: Properties, as in the brackets of the text tree.
+        facts: Properties, as in the columns of the text tree.
         notes: Problems, and relations that the tree cannot show.
         primary: It is the primary of its cluster.
     """
@@ -91,7 +91,7 @@ def _card(
     known: Mapping[InstanceKey, Instance],
 ) -> Card:
     written = notes(instance, parent, known.keys())
-    facts = plain(bracket(instance))[1:-1].removeprefix("-,").replace(",", ", ")
+    facts = ", ".join(properties(instance))
     texts = tuple(printable(span.text) for span in written if span.text.strip())
     tone = _worst((status(instance), *written))
     return Card(instance.key, printable(str(instance.key)), printable(facts), texts, tone, instance.key == primary)

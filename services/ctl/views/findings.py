@@ -35,15 +35,18 @@ from services.ctl.text import (
     time_text,
     tree_line,
     warn,
+    wrapped,
 )
+from services.ctl.views.remedy import action_lines
 from services.shared.topology.codes import code_for
+from services.shared.topology.remedy import actions_of
 
 
 def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: datetime) -> list[Line]:
     """Return the blocked findings with the reasons, or a warning if they are unknown."""
     if blocked is None:
         return [line(warn("blocked recoveries are unknown: no recovery service responds"))]
-    return [content for entry in blocked for content in _blocked(entry, now)]
+    return wrapped(content for entry in blocked for content in _blocked(entry, now))
 
 
 def _blocked(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
@@ -65,7 +68,7 @@ def blocker_body(entry: recovery_pb2.BlockedFinding) -> list[Line]:
     return [
         line(entry.reason),
         *([line(dim(limits))] if limits else []),
-        *([line("to unblock: ", entry.unblocks)] if entry.unblocks else []),
+        *action_lines(actions_of(entry.unblocks)),
     ]
 
 
@@ -157,21 +160,20 @@ def findings_lines(
     ]
     if blocked is None and findings:
         body += blockers_lines(None, now)
-    return (body or [line(good("no problems found"))]) + staleness_lines(staleness)
+    return wrapped((body or [line(good("no problems found"))]) + staleness_lines(staleness))
 
 
 def _blockers(
     finding: analysis_pb2.Finding, entries: Sequence[recovery_pb2.BlockedFinding], now: datetime
 ) -> list[Line]:
     """Return what blocks the recovery for this finding."""
-    return blockers_lines([entry for entry in entries if entry.orchestrator_code == finding.orchestrator_code], now)
+    own = (entry for entry in entries if entry.orchestrator_code == finding.orchestrator_code)
+    return [content for entry in own for content in _blocked(entry, now)]
 
 
 def _remedy(finding: analysis_pb2.Finding) -> list[Line]:
     """Return how to fix a finding."""
-    if finding.remedy:
-        return [line("fix: ", finding.remedy)]
-    return [line("to unblock: ", finding.way_out)] if finding.way_out else []
+    return action_lines(actions_of(finding.remedy or finding.way_out))
 
 
 def is_alarm(finding: analysis_pb2.Finding) -> bool:
@@ -189,9 +191,7 @@ def is_fresh(staleness: timedelta | None) -> bool:
 def staleness_lines(staleness: timedelta | None) -> list[Line]:
     """Return a warning if the evidence is old or of unknown age."""
     if staleness is None:
-        return [
-            line(warn("the age of the evidence is unknown: analysis may not have received data from discovery yet"))
-        ]
+        return [line(warn("the age of the evidence is unknown: check that discovery is running"))]
     if not is_fresh(staleness):
         return [line(warn(f"the newest evidence is {span_text(staleness)} old: check that discovery is running"))]
     return []
@@ -204,9 +204,9 @@ def finding_lines(finding: analysis_pb2.Finding, now: datetime) -> list[Line]:
     head: list[Cell] = [*_severity(finding), bad(finding_name(finding)), " "]
     head += [strong(endpoint_text(finding.instance)), since]
     cluster = f"cluster {finding.cluster_alias or finding.cluster_id}"
-    marks: list[Cell] = [part for word in _marks(finding) for part in ("  ", warn(word))]
+    marks = [line(warn(", ".join(words)))] if (words := _marks(finding)) else []
     body = [line(finding.description), *([counts_line(finding.counts)] if finding.HasField("counts") else [])]
-    return [line(*head, "  ", dim(cluster), "  ", action, *marks), *indent(body)]
+    return [line(*head, "  ", dim(cluster), "  ", action), *indent([*marks, *body])]
 
 
 def _severity(finding: analysis_pb2.Finding) -> list[Cell]:
@@ -271,31 +271,59 @@ Blocked = Sequence[recovery_pb2.BlockedFinding]
 _NOT_ASKED: Final = "rules: not evaluated, because the instance has no known replicas"
 
 
+def conclusion_lines(
+    explanations: Sequence[analysis_pb2.Explanation], blocked: Blocked | None, now: datetime
+) -> list[Line]:
+    """Return what is wrong with each server, why primacy does not act, and what to do; blocked servers come first."""
+    lines: list[Line] = []
+    for explanation in sorted(explanations, key=lambda explanation: not _of(explanation, blocked)):
+        findings, name = _problems_of(explanation), strong(endpoint_text(explanation.instance))
+        entries = _of(explanation, blocked) or ()
+        body = [line(finding.description) for finding in findings if finding.description]
+        if entries:
+            body += [content for entry in entries for content in _conclusion(entry, now)]
+        elif findings:
+            body += [line(warn("Not recovered: "), held.reason) for held in explanation.suppressions]
+            body += _remedy(findings[0])
+        if findings and explanation.witnesses:
+            body.append(line(dim(f"Last reading: {explanation.witnesses[0].seen}")))
+        state = bad(", ".join(map(finding_name, findings))) if findings else good("no problem")
+        lines += [line(name, ": ", state), *indent(body)]
+    more = line(dim("--full shows each reading, rule and gate"))
+    return wrapped([*lines, *(blockers_lines(None, now) if blocked is None else ()), more])
+
+
+def _conclusion(entry: recovery_pb2.BlockedFinding, now: datetime) -> list[Line]:
+    since = f" for {age_text(entry.since_time, now)}" if entry.HasField("since_time") else ""
+    head = line(warn(f"Blocked{since}"), " (", blocker_name(entry), f"): {entry.reason}")
+    return [head, *action_lines(actions_of(entry.unblocks))]
+
+
+def _problems_of(explanation: analysis_pb2.Explanation) -> list[analysis_pb2.Finding]:
+    is_healthy = explanation.finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM
+    return [*([] if is_healthy else [explanation.finding]), *explanation.others]
+
+
 def explain_lines(
-    explanations: Sequence[analysis_pb2.Explanation], blocked: Blocked | None, now: datetime, *, full: bool = False
+    explanations: Sequence[analysis_pb2.Explanation], blocked: Blocked | None, now: datetime
 ) -> list[Line]:
     """Return a tree for each explanation, including the blockers of its finding.
 
     Args:
         blocked: Blocked findings of the same instances; None = no recovery service responded.
-        full: For rules that do not apply, also show the conditions that are met.
     """
-    return drawn(
-        explanation_tree(explanation, _of(explanation, blocked), now, full=full) for explanation in explanations
-    )
+    return drawn(explanation_tree(explanation, _of(explanation, blocked), now) for explanation in explanations)
 
 
 def _of(explanation: analysis_pb2.Explanation, blocked: Blocked | None) -> Blocked | None:
     return None if blocked is None else [entry for entry in blocked if entry.instance == explanation.instance]
 
 
-def explanation_tree(
-    explanation: analysis_pb2.Explanation, blocked: Blocked | None, now: datetime, *, full: bool = False
-) -> TreeLine:
+def explanation_tree(explanation: analysis_pb2.Explanation, blocked: Blocked | None, now: datetime) -> TreeLine:
     """Return the verdict about one instance with its evidence and consequences; arguments as above."""
     finding = explanation.finding
     healthy = finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM
-    findings = [*([] if healthy else [finding]), *explanation.others]
+    findings = _problems_of(explanation)
     name = bad(", ".join(map(finding_name, findings))) if findings else good("no problem")
     parts: list[TreeLine | Cell] = [finding.description] if finding.description and not healthy else []
     parts += [
@@ -307,7 +335,7 @@ def explanation_tree(
         parts.append(tree_line("seen", map(_witness, explanation.witnesses)))
     if finding.observers:
         parts.append(tree_line("nodes", map(_observer, finding.observers)))
-    parts.append(_rules(explanation.rules, full=full))
+    parts.append(_rules(explanation.rules))
     if explanation.suppressions:
         parts.append(tree_line("suppressed", map(_suppression, explanation.suppressions)))
     if not healthy and (blocked is None or blocked or not explanation.suppressions):
@@ -330,7 +358,7 @@ def _observer(observer: analysis_pb2.ObserverVerdict) -> Cell:
     return line(f"{observer.node}: ", good(standing) if agrees else warn(standing), code)
 
 
-def _rules(rules: Sequence[analysis_pb2.RuleTrace], *, full: bool) -> TreeLine:
+def _rules(rules: Sequence[analysis_pb2.RuleTrace]) -> TreeLine:
     """Return every rule in order; the first one that applies decides."""
     if not rules:
         return tree_line(dim(_NOT_ASKED))
@@ -338,24 +366,24 @@ def _rules(rules: Sequence[analysis_pb2.RuleTrace], *, full: bool) -> TreeLine:
     verdict = (
         line(strong(_kind(deciding)), f": decided by rule {deciding.number}") if deciding else good("none applies")
     )
-    return tree_line(line("rules: ", verdict), [_rule(rule, full=full) for rule in rules])
+    return tree_line(line("rules: ", verdict), [_rule(rule) for rule in rules])
 
 
-def _rule(rule: analysis_pb2.RuleTrace, *, full: bool) -> TreeLine:
+def _rule(rule: analysis_pb2.RuleTrace) -> TreeLine:
     if rule.decides:
         verdict = strong("decides")
     else:
         verdict = warn("applies, but an earlier rule has decided") if rule.holds else dim("does not apply")
-    return tree_line(line(f"{rule.number} {_kind(rule)}: ", verdict), _conditions(rule, full=full))
+    return tree_line(line(f"{rule.number} {_kind(rule)}: ", verdict), _conditions(rule))
 
 
 def _kind(rule: analysis_pb2.RuleTrace) -> str:
     return enum_word(analysis_pb2.FindingKind, rule.kind)
 
 
-def _conditions(trace: analysis_pb2.RuleTrace, *, full: bool) -> Iterator[Cell]:
-    """Yield the conditions of a rule that applies; otherwise only those that are not met, unless `full` is set."""
-    return (_condition(condition) for condition in trace.conditions if full or trace.holds or not condition.holds)
+def _conditions(trace: analysis_pb2.RuleTrace) -> Iterator[Cell]:
+    """Yield the conditions of a rule that applies; otherwise only those that are not met."""
+    return (_condition(condition) for condition in trace.conditions if trace.holds or not condition.holds)
 
 
 def _condition(condition: analysis_pb2.ConditionTrace) -> Cell:

@@ -72,7 +72,6 @@ def plan_lines(plan: recovery_pb2.Plan, held_back: str = "") -> list[Line]:
         *section("steps", [content for step in plan.steps for content in planned_step_lines(step)]),
         *([] if plan.refusal else [loss_line(plan.loss)]),
         *lost_replicas_lines(plan.lost_replicas),
-        *_estimate(plan),
         *warning_lines(plan),
     ]
 
@@ -101,12 +100,6 @@ def _outcome(plan: recovery_pb2.Plan) -> Line:
     if plan.kind in _MOVES:
         return line("move its replicas below ", chosen)
     return line("promote ", chosen) if plan.chosen != plan.instance else line(chosen, " stays the primary")
-
-
-def _estimate(plan: recovery_pb2.Plan) -> list[Line]:
-    if not plan.HasField("expected_outage"):
-        return []
-    return [line(strong("time"), " ", f"about {duration_text(plan.expected_outage)} until writes are accepted")]
 
 
 def section(title: str, body: Sequence[Line]) -> list[Line]:

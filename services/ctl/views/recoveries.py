@@ -12,16 +12,17 @@ from services.ctl.arguments import names_instance
 from services.ctl.text import (
     Line,
     bad,
-    columns,
     dim,
     duration_text,
     endpoint_text,
     good,
     line,
+    plain,
     span_text,
     strong,
     time_text,
     warn,
+    wrapped,
 )
 from services.ctl.views.plan import (
     asked,
@@ -46,10 +47,15 @@ _NEVER_FLAPPING: Final = frozenset(
 
 
 def recoveries_lines(recoveries: Sequence[pb.Recovery]) -> list[Line]:
-    """Return one line per recovery, in the order given."""
-    if not recoveries:
-        return [line("no recovery matches")]
-    return columns([recovery_cells(recovery) for recovery in recoveries])
+    """Return two lines per recovery, in the order given: what happened, then its cluster, duration, loss and id."""
+    lines: list[Line] = []
+    for recovery in recoveries:
+        start = f"{recovery.start_time.ToDatetime():%Y-%m-%d %H:%M:%S}Z" if recovery.HasField("start_time") else "-"
+        _, state, what, took, loss, cluster, _ = recovery_cells(recovery)
+        facts = (cell for cell in (state, took, loss, cluster) if plain(cell))
+        details = line("  ", *(part for cell in facts for part in (cell, "  ")), dim(recovery.recovery_id[:8]))
+        lines += [line(dim(start), "  ", what), details]
+    return wrapped(lines) or [line("no recovery matches")]
 
 
 def recovery_cells(recovery: pb.Recovery) -> tuple[Line, ...]:

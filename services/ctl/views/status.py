@@ -12,7 +12,7 @@ from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import consensus_pb2
 from primacy.discovery.v1 import discovery_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.recovery.v1 import health_pb2
 
 from services.ctl.health_check import SERVING
 from services.ctl.text import (
@@ -29,15 +29,17 @@ from services.ctl.text import (
     good,
     indent,
     line,
-    shortened,
     strong,
     warn,
+    wrapped,
 )
 from services.ctl.views.cluster import unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
+from services.ctl.views.remedy import action_lines
+from services.shared.topology.remedy import actions_of
 
-_LISTED: Final = 5
-"""Maximum number of listed clusters; further ones are only counted."""
+_SCREEN: Final = 18
+"""Lines for clusters and the group, after which further clusters are only counted."""
 _BEHIND: Final = 1.2
 """A node is overloaded if its interval between probes exceeds the setting by this factor; less may be temporary."""
 _MOST_IGNORED: Final = 50
@@ -48,39 +50,77 @@ def verdict_of(response: health_pb2.GetHealthResponse, *, of_cluster: bool) -> t
     if not of_cluster or not response.clusters:
         return response.fleet.verdict, response.fleet.summary
     cluster = response.clusters[0]
-    causes = [condition.evidence for condition in cluster.conditions if condition.type == cluster.cause]
-    return cluster.verdict, ": ".join([cluster.name, *causes])
+    return cluster.verdict, _headline(cluster)
+
+
+def _headline(cluster: health_pb2.ClusterHealth) -> str:
+    return f"{cluster.name}: {cluster.story.headline}"
 
 
 def health_lines(
     response: health_pb2.GetHealthResponse, now: datetime, *, of_cluster: bool = False, full: bool = False
 ) -> list[Line]:
-    """Return the verdict, the worst clusters, and the group; true conditions only of one cluster, or with `full`."""
+    """Return the verdict, the stories of the worst clusters, and the problems of the group.
+
+    Args:
+        full: Show every cluster, and every condition with its evidence.
+    """
     verdict, summary = verdict_of(response, of_cluster=of_cluster)
-    fleet, lines = response.fleet, [line(_verdict(verdict), f": {summary}")]
     clusters = sorted(response.clusters, key=lambda cluster: (-cluster.verdict, not _accepts(cluster), cluster.name))
-    is_brief = len(clusters) > _LISTED and not full
-    notable = [cluster for cluster in clusters if cluster.verdict != health_pb2.VERDICT_HEALTHY or _accepts(cluster)]
-    for cluster in notable[:_LISTED] if is_brief else clusters:
-        conditions = cluster.conditions if full or len(clusters) == 1 else _not_true(cluster.conditions)
-        if is_brief and cluster.cause:
-            conditions = [condition for condition in conditions if condition.type == cluster.cause]
-        primary = f", primary {endpoint_text(cluster.primary)}"
-        lines.append(line("cluster ", strong(cluster.name), ": ", _verdict(cluster.verdict), primary))
-        lines += indent([*_conditions_lines(conditions, now), *_rehearsal_lines(cluster)])
-        lines += indent([*unsettled_lines(cluster), *_rebuild_lines(cluster), *_agents_lines(cluster)])
-    if is_brief:
-        counts = Counter(enum_word(health_pb2.Verdict, cluster.verdict) for cluster in clusters)
-        total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
-        lines.append(line(total, dim("; see `primacy status CLUSTER`")))
-    if fleet.conditions:
-        read = f"last read {duration_text(fleet.staleness)} ago" if fleet.HasField("staleness") else "never read"
-        lines.append(line("group", dim(f", as seen by {fleet.node}; servers were {read}")))
-        listed = fleet.conditions if full else _not_true(fleet.conditions)
-        lines += indent(_conditions_lines(listed, now))
-        if proven := [_name(condition) for condition in fleet.conditions if condition not in listed]:
-            lines += indent([line(", ".join(proven), ": ", good("true"))])
-    return lines
+    stated = tuple(cluster.story.action for cluster in clusters[:1])
+    problems = {cause.evidence: cause for cause in _not_true(response.fleet.conditions)}
+    first = problems.pop(summary, None)
+    lines = [] if clusters and summary == _headline(clusters[0]) else wrapped([line(_verdict(verdict), f": {summary}")])
+    if first is not None and not _is_stated(first, stated):
+        lines += wrapped(indent(action_lines(actions_of(first.remedy))))
+    group = [
+        content
+        for cause in problems.values()
+        if not _is_stated(cause, stated)
+        for content in (line(_scope(cause), f": {cause.evidence}."), *indent(action_lines(actions_of(cause.remedy))))
+    ]
+
+    for number, cluster in enumerate(clusters):
+        word = line(_verdict(cluster.verdict if lines else verdict), ": ")
+        is_plain = bool(lines) and cluster.verdict == health_pb2.VERDICT_HEALTHY
+        story = _story_lines(cluster, line() if is_plain else word, with_extras=full or len(clusters) == 1)
+        if number and not full and len(lines) + len(story) + len(group) > _SCREEN:
+            counts = Counter(enum_word(health_pb2.Verdict, other.verdict) for other in clusters)
+            total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
+            lines += wrapped([line(total, dim("; see `primacy status CLUSTER`"))])
+            break
+        lines += story
+        if full:
+            lines += indent([*_conditions_lines(cluster.conditions, now), *unsettled_lines(cluster)])
+    return lines + (_group_lines(response.fleet, now) if full else wrapped(group))
+
+
+def _is_stated(cause: Condition, actions: Sequence[str]) -> bool:
+    return bool(cause.remedy) and any(action.startswith(cause.remedy) for action in actions)
+
+
+def _scope(cause: Condition) -> Cell:
+    return warn("All clusters" if cause.type in (Condition.TYPE_MONITORED, Condition.TYPE_FAILOVER_READY) else "Nodes")
+
+
+def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool) -> list[Line]:
+    story = cluster.story
+    body = [line(sentence) for sentence in story.details]
+    if with_extras:
+        body += [*_rebuild_lines(cluster), *_agents_lines(cluster)]
+    if story.action:
+        body += action_lines([story.action, *story.alternatives])
+    elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
+        body += [line(good("Nothing to do.")), *(line(dim("Optional: "), action) for action in story.alternatives)]
+    return wrapped([line(verdict, strong(cluster.name), f": {story.headline}"), *indent(body)])
+
+
+def _group_lines(fleet: health_pb2.FleetHealth, now: datetime) -> list[Line]:
+    if not fleet.conditions:
+        return []
+    read = f"last read {duration_text(fleet.staleness)} ago" if fleet.HasField("staleness") else "never read"
+    title = line("group", dim(f", as seen by {fleet.node}; servers were {read}"))
+    return [title, *indent(_conditions_lines(fleet.conditions, now))]
 
 
 def _verdict(verdict: int) -> Cell:
@@ -121,20 +161,6 @@ def _status(condition: Condition) -> Cell:
     if condition.accepted or condition.pending:
         return dim(word if condition.accepted else f"{word}, pending")
     return bad(word) if condition.severity == analysis_pb2.SEVERITY_CRITICAL else warn(word)
-
-
-def _rehearsal_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
-    if not cluster.HasField("rehearsal"):
-        return []
-    rehearsal, loss = cluster.rehearsal, cluster.rehearsal.loss
-    is_ready = all(condition.type != Condition.TYPE_FAILOVER_READY for condition in _not_true(cluster.conditions))
-    when = "now" if is_ready else "is not ready; once it is, it"
-    outage = f" in about {duration_text(rehearsal.expected_outage)}" if rehearsal.HasField("expected_outage") else ""
-    lost = {
-        recovery_pb2.Loss.STATE_PROVEN_NONE: good("none"),
-        recovery_pb2.Loss.STATE_BOUNDED: warn(f"at most {shortened(loss.gtid_set)}" if loss.gtid_set else "bounded"),
-    }.get(loss.state, warn("unknown"))
-    return [line(f"a failover {when} promotes {endpoint_text(rehearsal.candidate)}{outage}; possible loss: ", lost)]
 
 
 def _rebuild_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:

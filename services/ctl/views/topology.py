@@ -3,8 +3,8 @@
 Replication is a graph, so a tree cannot show all relations: an instance with several sources is shown below the first
 one, and co-primaries below the one that accepts writes. Notes show the other relations.
 
-The line of an instance has brackets `[lag,status,version,rw|ro,format,>>,GTID,semi:...]` in the same order as in
-orchestrator's `topology`. Values that were not read are `?`.
+The tree is a table with a header. Values that were not read are `?`. Problems and unusual settings are notes below the
+line of their instance.
 """
 
 from __future__ import annotations
@@ -28,17 +28,19 @@ from services.ctl.text import (
     bad,
     columns,
     dim,
-    drawn,
     duration_text,
     endpoint_text,
     good,
+    indent,
     line,
     plain,
     shortened,
     span_text,
     strong,
     time_text,
+    tree_rows,
     warn,
+    wrapped,
 )
 from services.ctl.views.findings import finding_name, is_alarm
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -168,18 +170,20 @@ def _ring_starts(instances: Mapping[InstanceKey, Instance]) -> list[InstanceKey]
     return sorted(instances, key=lambda key: (instances[key].read_only is not False, key))
 
 
-def bracket(instance: Instance) -> Line:
-    """Return the bracket with the short properties of an instance."""
-    words = [
-        _lag(instance),
-        status(instance),
-        Span(_version(instance)),
-        _writable(instance),
-        _binlog_format(instance),
-        *_flags(instance),
-    ]
-    separated = [part for word in words for part in (Span(","), word)]
-    return line("[", *separated[1:], "]")
+_HEADER: Final = ("SERVER", "SITE", "STATE", "MODE", "LAG", "SEMI-SYNC", "VERSION")
+
+
+def cells(instance: Instance) -> tuple[Span, ...]:
+    """Return the properties of an instance in the order of the header, without its name."""
+    site = Span(instance.data_center) if instance.data_center else dim("-")
+    return site, status(instance), _writable(instance), _lag(instance), _semi_sync(instance), Span(_version(instance))
+
+
+def properties(instance: Instance) -> list[str]:
+    """Return the same as words that need no header."""
+    site, state, mode, lag, semi_sync, version = (cell.text for cell in cells(instance))
+    words = [state, mode, f"lag {lag}", f"semi-sync {semi_sync}", version, f"site {site}"]
+    return [word for word in words if not word.endswith(" -")]
 
 
 def status(instance: Instance) -> Span:
@@ -219,27 +223,24 @@ def _version(instance: Instance) -> str:
 
 
 def _writable(instance: Instance) -> Span:
-    if instance.read_only is None:
+    if instance.read_only is None or not instance.reading.last_check_valid:
         return warn(UNKNOWN)
     if instance.read_only:
-        return Span("ro")
-    fine = not instance.channels_in_use and instance.reading.last_check_valid
-    return good("rw") if fine else warn("rw")
+        return Span("read-only")
+    return warn("writable") if instance.channels_in_use else good("writable")
 
 
-def _binlog_format(instance: Instance) -> Span:
+def _setting_notes(instance: Instance) -> list[Span]:
+    """Return how an instance differs from the usual settings: a binary log of rows with all transactions, and GTIDs."""
     if instance.log_bin is None:
-        return warn(UNKNOWN)
-    return Span(instance.binlog_format or UNKNOWN) if instance.log_bin else warn("nobinlog")
-
-
-def _flags(instance: Instance) -> list[Span]:
-    flags = []
-    if instance.log_bin and instance.log_replica_updates:
-        flags.append(Span(">>"))
-    if uses_gtid(instance):
-        flags.append(Span("GTID"))
-    return flags + _semi_sync(instance)
+        return []
+    unusual = {
+        "no binary log": not instance.log_bin,
+        f"binlog format {instance.binlog_format}": instance.log_bin and instance.binlog_format not in ("", "ROW"),
+        "does not log replicated transactions": instance.log_bin and instance.log_replica_updates is False,
+        "no GTIDs": not uses_gtid(instance),
+    }
+    return [warn(text) for text, holds in unusual.items() if holds]
 
 
 def uses_gtid(instance: Instance) -> bool:
@@ -248,21 +249,21 @@ def uses_gtid(instance: Instance) -> bool:
     return instance.gtid_mode == "ON"
 
 
-def _semi_sync(instance: Instance) -> list[Span]:
-    """Return `semi:source` or `semi:replica` while it is working; with `:off` if it is enabled but not working."""
-    sides = instance.semi_sync
-    words = []
+def _semi_sync(instance: Instance) -> Span:
+    """Return whether commits wait for replicas, or a replica acknowledges; `inactive` if that is on but not working."""
+    sides, roles = instance.semi_sync, {}
     if sides.source_enabled and (not instance.channels_in_use or sides.clients):
-        words.append(Span("semi:source") if sides.source_status else warn("semi:source:off"))
+        roles["waits"] = sides.source_status
     if sides.replica_enabled and instance.channels_in_use:
-        words.append(Span("semi:replica") if sides.replica_status else warn("semi:replica:off"))
-    return words
+        roles["acks"] = sides.replica_status
+    if not roles or instance.reading.has_failed:
+        return dim("-")
+    return Span(", ".join(roles)) if all(roles.values()) else warn("inactive")
 
 
 def notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> Line:
-    """Return the text after the bracket: problems, and relations that the tree below `parent` cannot show."""
-    cells = [*_graph_notes(instance, parent, known), *_problem_notes(instance)]
-    return line(*(part for note in cells for part in ("  ", note)))
+    """Return problems, unusual settings, and relations that the tree below `parent` cannot show; one span each."""
+    return (*_graph_notes(instance, parent, known), *_problem_notes(instance), *_setting_notes(instance))
 
 
 def _graph_notes(instance: Instance, parent: InstanceKey | None, known: Collection[InstanceKey]) -> list[Span]:
@@ -290,7 +291,7 @@ def _problem_notes(instance: Instance) -> list[Span]:
     if instance.reading.error and plain((status(instance),)) == "unreachable":
         marks.append(bad(shortened(instance.reading.error)))
     if instance.promotion_rule is not PromotionRule.NEUTRAL:
-        marks.append(dim(f"promotion rule {instance.promotion_rule.name}"))
+        marks.append(dim(f"promotion rule {instance.promotion_rule.name.lower().replace('_', '-')}"))
     if instance.downtime:
         marks.append(warn(f"downtime by {instance.downtime.owner}: {instance.downtime.reason}"))
     return marks
@@ -326,31 +327,42 @@ def cluster_lines(cluster: Cluster | None, instances: Sequence[Instance]) -> lis
         line("primary ", strong(str(cluster.primary))) if cluster.primary else line(warn("no unambiguous primary"))
     )
     epoch = f", epoch {cluster.epoch}" if cluster.epoch else ""
-    head = line("cluster ", strong(cluster.alias), ": ", primary, epoch, dim(f"  {cluster.cluster_id}"))
+    head = line("cluster ", strong(cluster.alias), ": ", primary, epoch)
     return [head, *tree_lines(instances, cluster.primary)]
 
 
 def tree_lines(instances: Iterable[Instance], primary: InstanceKey | None) -> list[Line]:
-    """Return one line per instance of a cluster, below its source, with aligned brackets; the primary comes first."""
+    """Return a header, then each instance of a cluster below its source, with its notes; the primary comes first."""
     known = {instance.key: instance for instance in instances}
-    return drawn(_subtree(tree, primary, known) for tree in grow(known, primary))
+    trees = grow(known, primary)
+    header, *rows = columns([tuple(map(dim, _HEADER)), *tree_rows(_subtree(tree, primary) for tree in trees)])
+    lines = [header]
+    for row, branch in zip(rows, (branch for tree in trees for branch in _in_order(tree)), strict=True):
+        remarks = [line(note) for note in notes(branch.instance, branch.parent, known)]
+        lines += [row, *wrapped(indent(remarks, len(row[0].text) + 2))]
+    return lines
 
 
-def _subtree(branch: Branch, primary: InstanceKey | None, known: Collection[InstanceKey]) -> TreeLine:
+def _in_order(branch: Branch) -> Iterator[Branch]:
+    yield branch
+    for replica in branch.replicas:
+        yield from _in_order(replica)
+
+
+def _subtree(branch: Branch, primary: InstanceKey | None) -> TreeLine:
     instance = branch.instance
     name = strong(str(instance.key)) if instance.key == primary else str(instance.key)
-    details = line(bracket(instance), notes(instance, branch.parent, known))
-    return TreeLine((name, details), tuple(_subtree(replica, primary, known) for replica in branch.replicas))
+    return TreeLine((name, *cells(instance)), tuple(_subtree(replica, primary) for replica in branch.replicas))
 
 
 def host_lines(names: Sequence[discovery_pb2.HostName]) -> list[Line]:
     """Return one line per host, aligned."""
     if not names:
         return [line("no host names: all instances are known by address, or there are none")]
-    return columns([_cells(name) for name in names])
+    return columns([_host_cells(name) for name in names])
 
 
-def _cells(name: discovery_pb2.HostName) -> Sequence[Cell]:
+def _host_cells(name: discovery_pb2.HostName) -> Sequence[Cell]:
     problem = f"refused: {name.refused}" if name.refused else name.error
     return (
         strong(name.host),

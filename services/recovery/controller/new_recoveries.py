@@ -41,6 +41,7 @@ def recovery_of_finding(
         orchestrator_code=finding.orchestrator_code,
         detect_time=finding.detect_time,
         phases=phases_until_start(finding, failed, now),
+        failure_time=_failure_time(failed, finding) if finding.recovery.counts_as_promotion else None,
         description=finding.description,
         gates=gates,
     )
@@ -60,6 +61,7 @@ def requested_recovery(
         failed_server_uuid=primary.server_uuid,
         orchestrator_code=finding.orchestrator_code if finding is not None else "",
         detect_time=None,
+        failure_time=_failure_time(primary, finding) if kind.begins_with_freeze else None,
         terms=terms,
         **origin,
     )
@@ -196,6 +198,20 @@ def _records_of(node: RecoveryNode, former: Instance) -> list[Record]:
     attached = (record for record in records if record.recovery.kind.attaches and record.recovery.state.promoted)
     since = max((record.close_time for record in attached if record.close_time), default=None)
     return [record for record in records if since is None or record.close_time is None or record.close_time > since]
+
+
+def _failure_time(primary: Instance | None, finding: Finding | None) -> datetime | None:
+    """Return since when a primary has taken no writes; None if it has not failed.
+
+    The end of a process is noticed at once. Silence may have begun right after the last reading.
+    """
+    if primary is None:
+        return None
+    if not primary.reading.has_failed:
+        return primary.commit_wait.begin_time if primary.commit_wait is not None else None
+    if primary.suspicion is not None and primary.suspicion.nothing_listens:
+        return min(filter(None, (primary.suspicion.begin_time, finding.detect_time if finding else None)))
+    return primary.reading.last_seen_time
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:

@@ -307,6 +307,11 @@ class NodeState:
         recovery_ids = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
         return tuple(map(self.records.__getitem__, recovery_ids))
 
+    def history_of(self, cluster_id: str) -> list[Recovery]:
+        """Return the recoveries of a cluster, oldest first."""
+        records = sorted(map(self.records.__getitem__, self._about.get(cluster_id, ())), key=_age)
+        return [record.recovery for record in records]
+
     def former_primaries(self, cluster_id: str) -> frozenset[InstanceKey] | None:
         """Return the members that must not take writes; None: the cluster has no record."""
         record = self.primaries.get(cluster_id)

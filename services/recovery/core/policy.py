@@ -42,7 +42,7 @@ class PlanningPolicy(Policy):
         if instance.key in self.hands_off:
             return self.hands_off[instance.key]
         if instance.promotion_rule is PromotionRule.MUST_NOT:
-            return "its promotion rule is MUST_NOT"
+            return "its promotion rule is must-not"
         item = self.ignores(instance.key)
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
 

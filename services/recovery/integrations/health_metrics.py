@@ -59,7 +59,7 @@ def add_health_gauges(
     gauge("cluster_condition", f"The conditions of a cluster that are not true: {scale}", cluster_conditions)
     per_cluster("cluster_explained", "Present if a condition of the group explains the verdict.", explained)
     per_cluster("promotable_replicas", "Replicas that the last rehearsal could promote.", _promotable)
-    per_cluster("expected_outage_seconds", "Expected time without writes in a failover.", _outage_s)
+    per_cluster("expected_outage_seconds", "Measured time without writes in the last failover.", _outage_s)
     per_cluster("lossless", "Whether a failover is proven to lose no transaction.", _lossless)
     gauge("last_failover_age_seconds", "Time since the primary of a cluster was replaced.", lambda: _ages(state))
 

@@ -170,7 +170,6 @@ def rehearsal_to_proto(plan: Plan) -> health_pb2.Rehearsal:
     return health_pb2.Rehearsal(
         candidate=message.chosen,
         promotable_replicas=sum(candidate.verdict is not CandidateVerdict.REFUSED for candidate in plan.candidates),
-        expected_outage=None if plan.expected_outage is None else message.expected_outage,
         loss=message.loss,
     )
 

@@ -22,6 +22,7 @@ _LOST: Final = frozenset({2006, 2013, 2014, 2055, 1053, 1927, 3169, 4031})
 _LONGEST_PROBLEM: Final = 1024
 """Maximum length of a server's error message: real ones have at most 512 bytes, and journal records are limited."""
 _UNKNOWN_HOST: Final = 2005
+_INSECURE_TRANSPORT: Final = 3159
 
 
 @dataclass
@@ -98,6 +99,8 @@ def translated(error: Exception, endpoint: str, *, aborted: bool) -> MysqlError:
         return ServerTimeout(endpoint, 0, "no answer in time")
     if number in _UNREACHABLE and isinstance(cause, ConnectionError):
         return ConnectionLost(endpoint, cause.errno or number, "the connection ended in the handshake")
+    if number == _INSECURE_TRANSPORT:
+        problem = 'the server accepts only TLS: set mysql.tls = "required" in the configuration of primacy'
     return error_kind(number)(endpoint, number, problem)
 
 

@@ -166,7 +166,7 @@ def unpromotable_because(replica: Instance, *, by_gtid: bool = True) -> list[str
         "it does not respond": replica.reading.has_failed,
         "its binary log is disabled, or not known to be enabled": replica.log_bin is not True,
         "it does not log replicated transactions, or is not known to": replica.log_replica_updates is not True,
-        "its promotion rule is MUST_NOT": replica.promotion_rule is PromotionRule.MUST_NOT,
+        "its promotion rule is must-not": replica.promotion_rule is PromotionRule.MUST_NOT,
         "it does not use GTID positioning": by_gtid
         and not all(channel.gtid_positioning for channel in replica.channels),
         "its applier stopped with an error": any(channel.sql_errno for channel in replica.channels),

@@ -108,7 +108,7 @@ async def test_topology_draws_the_tree_speaks_json_and_configures_haproxy() -> N
     assert f"server node1 {node.node.endpoint(Service.GATEWAY)}\n" in haproxy.out
     assert text.code == 0
     assert text.out.startswith("cluster orders: primary p:3306, epoch 2")
-    assert "└─ r:3306 [?,unchecked,?,?,?]" in text.out
+    assert "└─ r:3306 - unchecked ? ? - ?" in " ".join(text.out.split())
     assert "\x1b" not in text.out
     assert node.asked[0][1].cluster == "orders"
     assert json.loads(value.out)["instances"][0]["endpoint"] == "p:3306"

@@ -140,7 +140,7 @@ async def test_no_candidate_is_told_per_replica(served: Served) -> None:
     failure = error_details_pb2.PreconditionFailure()
     assert any(detail.Unpack(failure) for detail in status.details)
     assert [(each.subject, each.description) for each in failure.violations] == [
-        ("a:3306", "its promotion rule is MUST_NOT")
+        ("a:3306", "its promotion rule is must-not")
     ]
 
 

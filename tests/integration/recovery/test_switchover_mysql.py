@@ -254,7 +254,7 @@ async def nobody_is_eligible(node_state: LabWorld, fleet: Fleet) -> None:
         node_state.know(fleet[name], promotion_rule=PromotionRule.MUST_NOT)
     finished = await fail_over(node_state, 3)
     assert finished.state is RecoveryState.FAILED
-    assert "its promotion rule is MUST_NOT" in finished.error
+    assert "its promotion rule is must-not" in finished.error
     await assert_goes_on(fleet)
 
 

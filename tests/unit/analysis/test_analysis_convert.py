@@ -151,7 +151,7 @@ def test_a_finding_goes_out_whole() -> None:
                 since_time=time_to_proto(at(2)),
             )
         ],
-        remedy="`primacy recover db0:3306`; `primacy blockers` shows why it does not start automatically",
+        remedy="`primacy recover db0:3306` starts its recovery; or `primacy blockers` shows why none starts",
         severity=pb.SEVERITY_CRITICAL,
         pending=True,
     )

@@ -1,4 +1,4 @@
-"""The bracket and the notes of one instance: what was not read is `?`, never fine."""
+"""The cells and the notes of one instance: what was not read is `?`, never fine."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from services.ctl.text import Mood, plain
-from services.ctl.views.topology import bracket, notes, status
+from services.ctl.views.topology import cells, notes, status
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
 from services.shared.topology.reading import Reading
@@ -21,59 +21,47 @@ FAILED = replace(FRESH, last_seen_time=NOW - timedelta(seconds=9), last_check_va
 @pytest.mark.parametrize(
     ("instance", "text"),
     [
-        pytest.param(primary("p"), "[-,ok,9.7.0,rw,ROW,>>,GTID]", id="a primary has no lag"),
-        pytest.param(replica("r", "p"), "[0s,ok,9.7.0,ro,ROW,>>,GTID]", id="replica"),
-        pytest.param(replica("r", "p", lag_s=None), "[?,ok,9.7.0,ro,ROW,>>,GTID]", id="unknown lag is not zero"),
+        pytest.param(primary("p"), "- ok writable - - 9.7.0", id="a primary has no lag"),
+        pytest.param(replace(replica("r", "p"), data_center="fra"), "fra ok read-only 0s - 9.7.0", id="replica"),
+        pytest.param(replica("r", "p", lag_s=None), "- ok read-only ? - 9.7.0", id="unknown lag is not zero"),
         pytest.param(
-            replica("r", "p", channel("q", "two", lag_s=7)), "[7s,ok,9.7.0,ro,ROW,>>,GTID]", id="the longest lag counts"
+            replica("r", "p", channel("q", "two", lag_s=7)), "- ok read-only 7s - 9.7.0", id="the longest lag counts"
         ),
         pytest.param(
             replica("r", "p", channel("q", "two", lag_s=None)),
-            "[?,ok,9.7.0,ro,ROW,>>,GTID]",
+            "- ok read-only ? - 9.7.0",
             id="one unknown lag makes it unknown",
         ),
+        pytest.param(replica("r", "p", lag_s=300), "- lagging read-only 5m00s - 9.7.0", id="lagging"),
+        pytest.param(replace(replica("r", "p"), reading=FAILED), "- unreachable ? ? - 9.7.0", id="an old reading"),
+        pytest.param(Instance(key("n")), "- unchecked ? ? - ?", id="never read"),
         pytest.param(
-            replica("r", "p", lag_s=300),
-            "[5m00s,lagging,9.7.0,ro,ROW,>>,GTID]",
-            id="lagging",
-        ),
-        pytest.param(
-            replace(replica("r", "p"), reading=FAILED),
-            "[?,unreachable,9.7.0,ro,ROW,>>,GTID]",
-            id="lag of an old reading",
-        ),
-        pytest.param(Instance(key("n")), "[?,unchecked,?,?,?]", id="never read"),
-        pytest.param(
-            Instance(key("n"), reading=Reading(last_checked_time=NOW)), "[?,unreachable,?,?,?]", id="never answered"
-        ),
-        pytest.param(replace(primary("p"), log_bin=False), "[-,ok,9.7.0,rw,nobinlog,GTID]", id="no binary log"),
-        pytest.param(
-            replace(primary("p"), log_replica_updates=None, gtid_mode="OFF"), "[-,ok,9.7.0,rw,ROW]", id="no flags"
+            Instance(key("n"), reading=Reading(last_checked_time=NOW)), "- unreachable ? ? - ?", id="never answered"
         ),
         pytest.param(
             replace(replica("r", "p"), flavor=Flavor.MARIADB, version="10.11.6-MariaDB-log", gtid_mode=""),
-            "[0s,ok,10.11.6-MariaDB,ro,ROW,>>,GTID]",
+            "- ok read-only 0s - 10.11.6-MariaDB",
             id="MariaDB",
         ),
         pytest.param(
             replace(primary("p"), semi_sync=SemiSync(source_enabled=True, source_status=True)),
-            "[-,ok,9.7.0,rw,ROW,>>,GTID,semi:source]",
+            "- ok writable - waits 9.7.0",
             id="semi-sync source",
         ),
         pytest.param(
             replace(primary("p"), semi_sync=SemiSync(source_enabled=True, source_status=False)),
-            "[-,ok,9.7.0,rw,ROW,>>,GTID,semi:source:off]",
+            "- ok writable - inactive 9.7.0",
             id="semi-sync fell back",
         ),
         pytest.param(
             replace(replica("r", "p"), semi_sync=SemiSync(replica_enabled=True)),
-            "[0s,ok,9.7.0,ro,ROW,>>,GTID,semi:replica:off]",
+            "- ok read-only 0s inactive 9.7.0",
             id="semi-sync not known to work does not count as working",
         ),
     ],
 )
-def test_bracket(instance: Instance, text: str) -> None:
-    assert plain(bracket(instance)) == text
+def test_cells(instance: Instance, text: str) -> None:
+    assert " ".join(cell.text for cell in cells(instance)) == text
 
 
 @pytest.mark.parametrize(
@@ -137,13 +125,15 @@ def test_status_is_the_worst_thing(instance: Instance, word: str, mood: Mood) ->
         pytest.param(replace(primary("p"), other_endpoints=(key("vip"),)), f"also {key('vip')}", id="other endpoint"),
         pytest.param(replace(primary("p"), reading=FAILED), "timed out", id="why it does not respond"),
         pytest.param(
-            replace(primary("p"), promotion_rule=PromotionRule.MUST_NOT), "promotion rule MUST_NOT", id="promotion rule"
+            replace(primary("p"), promotion_rule=PromotionRule.MUST_NOT), "promotion rule must-not", id="promotion rule"
         ),
         pytest.param(
             replace(primary("p"), downtime=Downtime("ann", "disk swap", NOW)),
             "downtime by ann: disk swap",
             id="downtime",
         ),
+        pytest.param(replace(primary("p"), log_bin=False), "no binary log", id="no binary log"),
+        pytest.param(replace(primary("p"), gtid_mode="OFF"), "no GTIDs", id="no GTIDs"),
         pytest.param(primary("p"), "", id="nothing to say"),
     ],
 )

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.ctl.text import Cell, bad, columns, indent, line, plain, printable, width
+from services.ctl.text import Cell, bad, columns, indent, line, plain, printable, width, wrapped
 
 
 def test_columns_align_all_but_the_last_cell() -> None:
@@ -46,3 +46,11 @@ def test_columns_lose_no_text(rows: list[list[str]]) -> None:
     for row, content in zip(rows, columns(rows), strict=True):
         assert width(content) >= sum(len(cell) for cell in row)
         assert "".join(plain(content).split()) == "".join("".join(row).split())
+
+
+def test_long_line_is_broken_between_words_and_keeps_commands_and_moods() -> None:
+    command = "`primacy acknowledge 6183bdea --comment …`"
+    first, second = wrapped([line("  ", bad("word " * 10 + command), " ends it")])
+
+    assert (plain(first), plain(second)) == ("  " + "word " * 9 + "word", f"    {command} ends it")
+    assert bad(command) in second

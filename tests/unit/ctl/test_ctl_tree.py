@@ -16,9 +16,11 @@ from tests.unit.ctl.instances import channel, key, primary, replica
 
 
 def drawn(*instances: Instance, at: InstanceKey | None = None) -> str:
-    """Return the tree as text, brackets cut to what the shape is about."""
-    lines = [plain(content) for content in tree_lines(instances, at)]
-    return "\n" + "\n".join(content.replace(",9.7.0,", ",").replace(",ROW,>>,GTID]", "]") for content in lines)
+    """Return the shape of the tree: the first column, with the notes in parentheses."""
+    shape = ""
+    for text in map(plain, tree_lines(instances, at)[1:]):
+        shape += f"\n{text.partition(':3306')[0]}:3306" if text.endswith("9.7.0") else f" ({text.strip()})"
+    return shape
 
 
 def test_replicas_hang_below_their_source_by_endpoint() -> None:
@@ -27,10 +29,21 @@ def test_replicas_hang_below_their_source_by_endpoint() -> None:
     assert (
         tree
         == """
-p:3306     [-,ok,rw]
-├─ r1:3306 [0s,ok,ro]
-└─ r2:3306 [0s,ok,ro]"""
+p:3306
+├─ r1:3306
+└─ r2:3306"""
     )
+
+
+def test_columns_have_a_header_and_notes_are_below_their_server() -> None:
+    servers = [replace(primary("p"), data_center="fra"), replace(replica("r", "p"), errant_gtid_set="u:1")]
+
+    assert [plain(content) for content in tree_lines(servers, key("p"))] == [
+        "SERVER     SITE  STATE  MODE       LAG  SEMI-SYNC  VERSION",
+        "p:3306     fra   ok     writable   -    -          9.7.0",
+        "└─ r:3306  -     ok     read-only  0s   -          9.7.0",
+        "     errant u:1",
+    ]
 
 
 def test_chain_grows_to_the_right() -> None:
@@ -39,11 +52,11 @@ def test_chain_grows_to_the_right() -> None:
     assert (
         tree
         == """
-p:3306          [-,ok,rw]
-├─ a:3306       [0s,ok,ro]
-│  └─ b:3306    [0s,ok,ro]
-│     └─ c:3306 [0s,ok,ro]
-└─ z:3306       [0s,ok,ro]"""
+p:3306
+├─ a:3306
+│  └─ b:3306
+│     └─ c:3306
+└─ z:3306"""
     )
 
 
@@ -54,9 +67,9 @@ def test_co_primaries_hang_below_the_one_in_charge_and_are_marked() -> None:
     assert (
         drawn(first, second, replica("r", "p2"), at=key("p1"))
         == """
-p1:3306      [0s,ok,rw]  co-primary
-└─ p2:3306   [0s,ok,ro]  co-primary
-   └─ r:3306 [0s,ok,ro]"""
+p1:3306 (co-primary)
+└─ p2:3306 (co-primary)
+   └─ r:3306"""
     )
 
 
@@ -71,8 +84,8 @@ def test_orphan_tells_whom_it_reads_from() -> None:
     assert (
         drawn(primary("p"), replica("r", "gone"), at=key("p"))
         == """
-p:3306 [-,ok,rw]
-r:3306 [0s,ok,ro]  replicates from unknown gone:3306"""
+p:3306
+r:3306 (replicates from unknown gone:3306)"""
     )
 
 
@@ -80,9 +93,9 @@ def test_second_source_is_a_note() -> None:
     assert (
         drawn(primary("p"), primary("q"), replica("r", "p", channel("q", name="extra")), at=key("p"))
         == """
-p:3306    [-,ok,rw]
-└─ r:3306 [0s,ok,ro]  replicates from q:3306 (channel extra)
-q:3306    [-,ok,rw]"""
+p:3306
+└─ r:3306 (replicates from q:3306 (channel extra))
+q:3306"""
     )
 
 
@@ -91,7 +104,7 @@ def test_detached_replica_tells_from_whom() -> None:
 
 
 def test_instance_that_reads_from_itself_is_drawn_once() -> None:
-    assert drawn(replica("a", "a")).count("a:3306 [") == 1
+    assert drawn(replica("a", "a")).count("\na:3306") == 1
 
 
 def test_clusters_come_by_alias_and_strays_last() -> None:
@@ -115,13 +128,16 @@ def test_clusters_come_by_alias_and_strays_last() -> None:
 
     assert heads == [
         "cluster billing: no unambiguous primary",
-        "b:3306 [-,ok,9.7.0,rw,ROW,>>,GTID]",
+        "SERVER",
+        "b:3306",
         "",
         "cluster orders: primary o:3306, epoch 3",
-        "o:3306 [-,ok,9.7.0,rw,ROW,>>,GTID]",
+        "SERVER",
+        "o:3306",
         "",
         "not in a cluster yet",
-        "x:3306 [-,ok,9.7.0,rw,ROW,>>,GTID]",
+        "SERVER",
+        "x:3306",
     ]
 
 
@@ -140,7 +156,7 @@ def test_every_instance_of_any_graph_is_drawn_exactly_once(edges: dict[str, list
         replace(primary(name), channels=tuple(channel(source) for source in sources)) for name, sources in edges.items()
     ]
 
-    lines = [plain(content) for content in tree_lines(instances, key(top) if top else None)]
+    lines = drawn(*instances, at=key(top) if top else None).split("\n")[1:]
 
-    names = sorted(content.partition(" [")[0].strip("├└─│ ") for content in lines)
+    names = sorted(content.partition(" (")[0].strip("├└─│ ") for content in lines)
     assert names == sorted(f"{name}:3306" for name in edges)

@@ -17,7 +17,14 @@ from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 
 from services.ctl.text import Line, plain
-from services.ctl.views.findings import blockers_lines, changes_lines, explain_lines, findings_lines, is_alarm
+from services.ctl.views.findings import (
+    blockers_lines,
+    changes_lines,
+    conclusion_lines,
+    explain_lines,
+    findings_lines,
+    is_alarm,
+)
 from services.ctl.views.plan import loss_line, plan_lines, preflight_lines, would_break
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines
 from services.ctl.views.registry import standing_lines, why_held_back
@@ -157,7 +164,8 @@ def test_finding_says_what_where_since_when_and_why() -> None:
         == """
 dead-primary p:3306 for 2.00 s  cluster orders  can be recovered
   The primary does not respond and no replica hears from it.
-  3 replicas, 3 responding, 0 replicating, 3 cannot connect to the source, 1 lagging"""
+  3 replicas, 3 responding, 0 replicating, 3 cannot connect to the source, 1
+    lagging"""
     )
 
 
@@ -263,8 +271,10 @@ def test_recoveries_are_one_line_each() -> None:
     assert (
         text(recoveries_lines([running, RECOVERY]))
         == """
-2026-01-31 12:00:00.000Z  running                p:3306 -> ?                 ...                        id      8e1d
-2026-01-31 11:59:59.000Z  succeeded-with-losses  failover p:3306 -> r1:3306  500 ms  loss none, proven  orders  7d0c"""
+2026-01-31 12:00:00Z  p:3306 -> ?
+  running  ...  id  8e1d
+2026-01-31 11:59:59Z  failover p:3306 -> r1:3306
+  succeeded-with-losses  500 ms  loss none, proven  orders  7d0c"""
     )
 
 
@@ -405,9 +415,6 @@ p:3306: dead-primary
 │     └─ + no replica replicates: 0 of 3
 └─ blockers: none"""
     )
-    assert (
-        "│  │  ├─ + it does not respond: cut" in text(explain_lines([explanation], [], NOW, full=True)).splitlines()
-    ), "what holds of a rule that does not is told when asked for"
 
 
 def test_explanation_of_a_healthy_instance_has_no_alarm() -> None:
@@ -431,7 +438,7 @@ def test_a_finding_beyond_the_decision_table_has_a_severity_a_cause_and_what_fix
     shown = """
 WARNING replica-broken p:3306 for 1m00s  cluster orders  needs an operator
   error 1062
-  fix: skip it"""
+  To do: skip it"""
     assert text(findings_lines([finding], timedelta(), NOW)) == shown
     finding.pending = True
     assert "may be temporary" in text(findings_lines([finding], timedelta(), NOW))
@@ -460,24 +467,27 @@ def broken_cluster(name: str) -> health_pb2.ClusterHealth:
     add(type=Condition.TYPE_WRITABLE, status=Condition.STATUS_TRUE, evidence="p commits")
     add(type=Condition.TYPE_REPLICATING, reason="replica-broken", evidence="r has stopped", remedy="start it")
     add(type=Condition.TYPE_FAILOVER_READY, reason="policy", evidence="it only advises", accepted="by ada")
-    cluster.rehearsal.MergeFrom(health_pb2.Rehearsal(candidate=at("s"), expected_outage=milliseconds(200)))
+    cluster.story.MergeFrom(
+        health_pb2.Story(headline="writes work.", details=["r has stopped."], action="start it", alternatives=["wait"])
+    )
     return cluster
 
 
-def test_status_of_a_cluster_has_its_own_verdict_and_every_condition() -> None:
+def test_status_of_a_cluster_has_its_own_verdict_and_with_full_every_condition() -> None:
     fleet = health_pb2.FleetHealth(verdict=health_pb2.VERDICT_CRITICAL, summary="another cluster")
     response = health_pb2.GetHealthResponse(fleet=fleet, clusters=[broken_cluster("shop")])
     assert (
-        text(health_lines(response, NOW, of_cluster=True))
+        text(health_lines(response, NOW, of_cluster=True, full=True))
         == """
-WARNING: shop: r has stopped
-cluster shop: WARNING, primary p:3306
+WARNING: shop: writes work.
+  r has stopped.
+  To do: start it
+  Or: wait
   Writable       true   1m00s  p commits
   Replicating    false  1m00s  replica-broken: r has stopped
                                fix: start it
   FailoverReady  false  1m00s  policy: it only advises
-                               accepted: by ada
-  a failover is not ready; once it is, it promotes s:3306 in about 200 ms; possible loss: unknown"""
+                               accepted: by ada"""
     )
 
 
@@ -486,7 +496,7 @@ def test_status_of_a_thousand_clusters_fits_on_a_screen_with_the_worst_first() -
     response.clusters[700].verdict = health_pb2.VERDICT_CRITICAL
     lines = [plain(line) for line in health_lines(response, NOW)]
     assert len(lines) < 25
-    assert lines[1].startswith("cluster c700: CRITICAL")
+    assert lines[1].startswith("CRITICAL: c700: ")
     assert lines[-1].startswith("1000 clusters: 1 critical, 999 warning")
 
 
@@ -522,9 +532,9 @@ def test_a_finding_has_its_code_and_its_marks() -> None:
         kind=analysis_pb2.FINDING_KIND_DEAD_PRIMARY,
         replicas_downtimed=True,
     )
-    head = text(findings_lines([finding], timedelta(seconds=1), NOW)).splitlines()[1]
+    head, marks = text(findings_lines([finding], timedelta(seconds=1), NOW)).splitlines()[1:3]
     assert head.startswith("dead-primary p:3306")
-    assert "all replicas in downtime" in head
+    assert "all replicas in downtime" in marks
 
 
 def test_an_explanation_shows_what_was_seen_by_whom_every_gate_and_what_lifts_a_blocker() -> None:
@@ -580,11 +590,20 @@ p:3306: dead-primary
    └─ DOWNTIME for 2.00 s
       ├─ it is in downtime
       ├─ until 2026-01-31 12:01:00.000Z, by ada
-      ├─ to unblock: its end
+      ├─ To do: its end
       └─ gates: closed: downtime
          ├─ lease: open, node1 leads
          └─ downtime: closed, it is in downtime
             └─ to open it: its end"""
+    )
+    assert (
+        text(conclusion_lines([explanation], [elsewhere, blocked], NOW))
+        == """
+p:3306: dead-primary
+  Blocked for 2.00 s (DOWNTIME): it is in downtime
+  To do: its end
+  Last reading: it responds
+--full shows each reading, rule and gate"""
     )
     assert text(explain_lines([explanation], None, NOW)).endswith(
         "\n└─ blockers: not known, because no recovery service responds"
@@ -595,7 +614,7 @@ def test_a_finding_without_a_recovery_says_what_leads_out_of_it() -> None:
     alone = analysis_pb2.Finding(
         instance=at("p"), kind=analysis_pb2.FINDING_KIND_PRIMARY_SINGLE_REPLICA_DEAD, way_out="a person"
     )
-    assert text(findings_lines([alone], timedelta(seconds=1), NOW)).endswith("\n  to unblock: a person")
+    assert text(findings_lines([alone], timedelta(seconds=1), NOW)).endswith("\n  To do: a person")
     blocked = recovery_pb2.BlockedFinding(instance=at("p"), unblocks="its end")
     shown = text(findings_lines([alone], timedelta(seconds=1), NOW, [blocked]))
     assert "its end" in shown, "recovery knows more about it"
@@ -631,7 +650,7 @@ def test_blocker_says_since_when_until_when_by_whom_and_what_lifts_it() -> None:
 dead-primary p:3306 blocked for 2.00 s: DOWNTIME
   p:3306 is in downtime
   until 2026-01-31 12:01:00.000Z, by ada
-  to unblock: `primacy downtime end p:3306`"""
+  To do: `primacy downtime end p:3306`"""
     assert text(blockers_lines([entry], NOW)) == told
     assert text(findings_lines([DEAD], timedelta(0), NOW, [entry])).endswith(told.strip("\n").replace("\n", "\n  "))
     assert "unknown" in text(findings_lines([DEAD], timedelta(0), NOW, None))

@@ -94,7 +94,7 @@ async def test_finding_without_a_candidate_is_blocked_and_not_registered() -> No
         await quiet(node)
         blocked = node.app.blocked("")
         assert [each.blocker for each in blocked] == [BlockerKind.NO_PROMOTION_CANDIDATE]
-        assert "its promotion rule is MUST_NOT" in blocked[0].reason
+        assert "its promotion rule is must-not" in blocked[0].reason
         assert node.consensus.records == {}
 
 
@@ -249,7 +249,7 @@ async def test_request_needs_an_actionable_finding_and_a_candidate() -> None:
     node.node_state.change_findings((FINDING,), (), first=False)
     with pytest.raises(NoPromotionCandidate) as refusal:
         await node.app.requests.start(P, "", Terms(), "me")
-    assert refusal.value.refusals == {"a:3306": "its promotion rule is MUST_NOT"}
+    assert refusal.value.refusals == {"a:3306": "its promotion rule is must-not"}
 
 
 async def test_repeated_request_returns_the_recovery_it_started_first() -> None:

@@ -213,7 +213,7 @@ def test_nobody_to_promote_ends_without_a_change_of_roles() -> None:
     fleet = FakeFleet(primary(), replica("a", promotion_rule=PromotionRule.MUST_NOT))
     finished = run(fleet)
     assert finished.state is RecoveryState.FAILED
-    assert "its promotion rule is MUST_NOT" in finished.error
+    assert "its promotion rule is must-not" in finished.error
     assert fleet.writable() == ["p"], "it was fenced, and nobody took over"
 
 

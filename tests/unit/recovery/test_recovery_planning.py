@@ -162,7 +162,6 @@ def test_switchover_blocks_catches_up_promotes_and_re_points_everybody() -> None
     assert hosts(made, StepKind.BLOCK) == ["p"]
     assert hosts(made, StepKind.REPOINT) == ["a", "p"]
     assert entry(made, "b").verdict is CandidateVerdict.CHOSEN
-    assert made.expected_outage is not None
 
 
 TARGETS = [

@@ -131,7 +131,7 @@ async def test_request_goes_on_although_automatic_recoveries_are_off() -> None:
 
 NOBODY_THERE = [
     pytest.param(policy(Mode.OBSERVE, Scope(instance=key("a"))), "policy of a:3306 is `observe`", id="policy"),
-    pytest.param(rule_item(key("a"), PromotionRule.MUST_NOT, by=ADA), "promotion rule is MUST_NOT", id="rule"),
+    pytest.param(rule_item(key("a"), PromotionRule.MUST_NOT, by=ADA), "promotion rule is must-not", id="rule"),
 ]  # fmt: skip
 
 

@@ -126,7 +126,7 @@ def _filters(subject: Subject) -> Verdict:
             words = ", ".join(f"{name} {_listed(getattr(filters, name))}" for name in names)
             return Fault(
                 f"{_named(channel)}filters: {words}",
-                remedy="rebuild it without filters, or set the promotion rule must_not",
+                remedy=f"rebuild it without filters; or {subject.never_promote}",
             )
     return Undecided(subject.gap("filters") or "filters were not read") if unread else None
 
@@ -156,7 +156,7 @@ def _delay(subject: Subject) -> Verdict:
     if not delays:
         return None
     words = "; ".join(f"{_named(channel)}its delay is {channel.sql_delay.total_seconds():g} s" for channel in delays)
-    return Fault(words, remedy="if this is intended, set the promotion rule must_not")
+    return Fault(words, remedy=f"if this is intended: {subject.never_promote}")
 
 
 CHANNEL_RULES: Final = (

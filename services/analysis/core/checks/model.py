@@ -125,6 +125,11 @@ class Subject:
     cluster: ClusterReading
     dialect: Dialect
 
+    @property
+    def never_promote(self) -> str:
+        """The command that excludes the server from promotions."""
+        return f"`primacy rule set {self.instance.key} must-not`"
+
     @classmethod
     def of(cls, server: PreflightReading, cluster: ClusterReading) -> Self:
         """Return the subject for a server that was read.

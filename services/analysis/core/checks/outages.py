@@ -111,7 +111,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, str]:
                 f"start mysqld at {first.key}",
             )
         held = "`primacy blockers` shows why no automatic recovery starts"
-        return _answer(first, str(first.key)), f"`primacy failover {first.key}`; {held}"
+        return _answer(first, str(first.key)), f"`primacy failover {first.key}` promotes a replica; or {held}"
     if _commits_wait(first, view):
         remedy = _unblock_commits(first)
         return f"commits on {first.key} wait for acknowledgements that no replica sends", remedy
@@ -189,14 +189,11 @@ def down(view: ClusterView) -> Iterator[Seen]:
         elif instance.reading.last_seen_time is None:
             yield Seen(instance.key, f"{_answer(instance)}, and never did", f"check its address; {forget}")
         elif _was_replaced(instance, view):
-            remedy = f"{view.after_upgrade(instance, f'start it, then `primacy rejoin {instance.key}`')}; {forget}"
-            description = (
-                f"{_answer(instance)} and may have errant transactions; "
-                f"{view.cluster.primary} was promoted in its place"
-            )
-            yield Seen(instance.key, description, remedy)
+            start = view.after_upgrade(instance, f"start mysqld at {instance.key} with its data")
+            remedy = f"{start}; if it does not rejoin by itself: `primacy rejoin {instance.key}`; {forget}"
+            yield Seen(instance.key, f"{_answer(instance)}; {view.cluster.primary} was promoted in its place", remedy)
         else:
-            yield Seen(instance.key, _answer(instance), f"start mysqld there; {forget}")
+            yield Seen(instance.key, _answer(instance), f"start mysqld at {instance.key}; {forget}")
 
 
 def _was_replaced(instance: Instance, view: ClusterView) -> bool:
@@ -453,7 +450,7 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
         if all(why for _, why in reasons) and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
             details = "; ".join(f"{key}: {', '.join(why)}" for key, why in reasons[:3])
             why = details or "no server replicates from it"
-            remedy = "repair or add a replica; primacy preflight shows what each one lacks"
+            remedy = f"repair or add a replica; `primacy preflight {primary.key}` shows what each one lacks"
             yield Seen(primary.key, f"if it fails now, no server can take over: {why}", remedy)
 
 
@@ -482,7 +479,7 @@ def detached(view: ClusterView) -> Iterator[Seen]:
             continue
         if instance.channels:
             source = InstanceKey(instance.channels[0].source.host.lstrip("/"), instance.channels[0].source.port)
-            remedy = f"`primacy replication reattach {instance.key}`, or {_way_back(instance, None, view)}"
+            remedy = f"`primacy replication reattach {instance.key}`; or {_way_back(instance, None, view)}"
             yield Seen(instance.key, f"it was detached from {source} and does not replicate", remedy)
         else:
             forget = f"if it was removed on purpose: `primacy forget {instance.key}`"

@@ -124,7 +124,7 @@ def _versions(subject: Subject) -> Verdict:
     names = ", ".join(f"{other.key} ({other.version})" for other in older)
     return Fault(
         f"it runs {subject.instance.version}, newer than {names}",
-        remedy="upgrade the older servers; until then, set the promotion rule must_not",
+        remedy=f"upgrade the older servers; until then: {subject.never_promote}",
     )
 
 
@@ -132,7 +132,7 @@ def _flavors(subject: Subject) -> Verdict:
     primary = subject.primary
     if primary is None or primary.instance.flavor is subject.instance.flavor:
         return None
-    return Fault("its flavor differs from that of the primary", remedy="set the promotion rule must_not")
+    return Fault("its flavor differs from that of the primary", remedy=subject.never_promote)
 
 
 def errant_unknown(subject: Subject) -> Verdict:

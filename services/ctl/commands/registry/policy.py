@@ -135,8 +135,10 @@ async def _set_durability(
     session: CommandSession, request: pb.SetPolicyRequest, durability: Durability, *, only_plan: bool
 ) -> None:
     """Show the plan, store the policy, and wait for its effect. It can be lowered while the primary is down."""
-    if only_plan:
-        await _validate(session, request)
+    if request.policy.instance:
+        problem = "durability is set for a cluster or the fleet, not for one server"
+        raise CtlError(f"{problem}; name the cluster as `primacy primaries` lists it", Exit.USAGE)
+    await _validate(session, request)
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
     plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
     is_held = plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_ENABLED

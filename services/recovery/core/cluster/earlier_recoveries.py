@@ -9,12 +9,13 @@ replica or a failed attempt does not delay the next promotion. Acknowledged reco
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.cluster.record import UNTIL_ACKNOWLEDGED
-from services.recovery.core.cluster.registry_gates import BY_HAND, Closed, GateContext, moment
+from services.recovery.core.cluster.registry_gates import Closed, GateContext, moment
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
@@ -31,8 +32,7 @@ def flapping(finding: Finding, context: GateContext) -> Closed | None:
             recovery.counts_as_promotion
             and (recovery.cluster_id == finding.cluster_id or recovery.successor == finding.instance)
         ),
-        lambda recovery: f"promoted {recovery.successor}",
-        "the next automatic promotion in this cluster is allowed",
+        "automatic failover is on hold for {remaining}, because one has just happened",
     )
 
 
@@ -46,20 +46,16 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
         lambda recovery: (
             not recovery.counts_as_promotion and recovery.failed == finding.instance and recovery.kind is kind
         ),
-        lambda _: "of the same finding ended",
-        "it may be repeated automatically",
+        "its recovery is on hold for {remaining}, because the same one has just run",
     )
 
 
-def _too_recent(
-    context: GateContext, concerns: Callable[[Recovery], bool], action: Callable[[Recovery], str], allowed_next: str
-) -> Closed | None:
+def _too_recent(context: GateContext, concerns: Callable[[Recovery], bool], reason: str) -> Closed | None:
     """Return the gate closed by a recovery within the block period, unless it was acknowledged.
 
     Args:
         concerns: Returns whether a recovery counts.
-        action: Returns what it did, as the end of a sentence.
-        allowed_next: What is allowed again afterwards, as the start of a sentence.
+        reason: A template with the field `remaining`.
     """
     for record in context.records:
         recovery, closed = record.recovery, record.close_time
@@ -69,12 +65,19 @@ def _too_recent(
         if context.now < until and concerns(recovery):
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
-                f"recovery {recovery.recovery_id} {action(recovery)} at {moment(closed)}; "
-                f"{allowed_next} at {moment(until)} (block period: {context.policy.source_of('block_period')})",
-                f"wait until then, or run `primacy acknowledge {recovery.recovery_id} --comment …`; {BY_HAND}",
+                reason.format(remaining=_remaining(until - context.now)),
+                f"`primacy acknowledge {recovery.recovery_id} --comment …` ends the hold",
                 until,
             )
     return None
+
+
+def _remaining(span: timedelta) -> str:
+    """Return a remaining time that changes at most once a minute: watchers receive each change."""
+    minutes = math.ceil(span.total_seconds() / 60)
+    if minutes <= 1:
+        return "less than a minute"
+    return f"{minutes} more minutes" if minutes < 120 else f"{minutes // 60} more hours"
 
 
 def brake(finding: Finding, context: GateContext) -> Closed | None:
@@ -85,7 +88,7 @@ def brake(finding: Finding, context: GateContext) -> Closed | None:
         BlockerKind.BRAKE,
         f"{context.brake.count} automatic recoveries started within {value_text(context.brake.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
-        f"wait until then, or run `primacy acknowledge --all --comment …`; {BY_HAND}",
+        "check them; then `primacy acknowledge --all --comment …` ends the pause",
         until,
     )
 
@@ -120,7 +123,7 @@ def throttle(finding: Finding, context: GateContext) -> Closed | None:
     reason = (
         f"IO threads were restarted there at {moment(max(times))}, and are not restarted again before {moment(until)}"
     )
-    return Closed(BlockerKind.ANTI_FLAPPING, reason, "wait until then: it continues automatically", until)
+    return Closed(BlockerKind.ANTI_FLAPPING, reason, "wait until then", until)
 
 
 def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
@@ -148,10 +151,10 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
         outcome = f"recovery {named} {last.recovery.state.value}: {last.recovery.error or 'it has not lasted'}"
     acknowledge = f"`primacy acknowledge {named} --comment …`"
     if until == UNTIL_ACKNOWLEDGED:
-        return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, f"{acknowledge}; {BY_HAND}")
+        return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, f"{acknowledge} allows the next attempt")
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
         f"{outcome}; the next attempt is at {moment(until)} ({member.failures} failed in a row)",
-        f"wait until then, or run {acknowledge}; {BY_HAND}",
+        f"remove the cause, and wait for that attempt; or {acknowledge} allows it now",
         until,
     )

@@ -15,7 +15,6 @@ from typing import Final
 from services.recovery.core.cluster.decision import Action, Row
 from services.recovery.core.cluster.earlier_recoveries import back_off, brake, flapping, repetition, throttle
 from services.recovery.core.cluster.registry_gates import (
-    BY_HAND,
     Check,
     Closed,
     GateContext,
@@ -38,11 +37,27 @@ class Gate:
 
     Attributes:
         passed: The text that an open gate adds to the recovery's record.
+        is_bypassed: A requested recovery starts although it is closed.
     """
 
     name: str
     check: Check
     passed: str | Callable[[Finding, GateContext], str]
+    is_bypassed: bool = False
+
+    def holds(self, finding: Finding, context: GateContext) -> Closed | None:
+        """Return why it holds back a recovery that is due, with the request that bypasses it as the last remedy."""
+        closed = self.check(finding, context)
+        if closed is None or not self.is_bypassed or not (command := _request_for(finding)):
+            return closed
+        return replace(closed, unblocks=f"{closed.unblocks}; or `primacy {command} {finding.instance}` starts it now")
+
+
+def _request_for(finding: Finding) -> str:
+    """Return the command that starts the recovery of a finding; empty if there is none."""
+    if finding.procedure is None:
+        return "recover" if finding.actionable else ""
+    return finding.procedure.value if finding.procedure.attaches else ""
 
 
 def _lease(_: Finding, context: GateContext) -> Closed | None:
@@ -80,7 +95,9 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
             context.superseded,
             "repair that server; replicas that still replicate from it must be re-pointed",
         )
-    reason = f"no recovery exists for {code_for(finding.orchestrator_code)}"
+    is_unconfirmed = finding.kind.startswith("UNREACHABLE_")
+    code = code_for(finding.orchestrator_code)
+    reason = "its failure is not confirmed" if is_unconfirmed else f"there is no automatic recovery for {code}"
     return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.way_out or "repair it by hand")
 
 
@@ -95,7 +112,7 @@ def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
 def _hooks(_: Finding, context: GateContext) -> Closed | None:
     if not context.vetoed:
         return None
-    return Closed(BlockerKind.DETECTION_HOOK, context.vetoed, f"wait: the hook is called again later; {BY_HAND}")
+    return Closed(BlockerKind.DETECTION_HOOK, context.vetoed, "wait until the hook is called again")
 
 
 def _forbidden(_: Finding, context: GateContext) -> Closed | None:
@@ -108,18 +125,18 @@ def _forbidden(_: Finding, context: GateContext) -> Closed | None:
 GATES: Final = (  # The first closed gate is reported.
     Gate("lease", _lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
     Gate("policy", policy, lambda _, context: f"act, by {context.policy.source_of('mode')}"),
-    Gate("switch", switch, "automatic recoveries are enabled"),
-    Gate("pause", pause, "the cluster is not paused"),
-    Gate("downtime", downtime, "it is not in downtime"),
+    Gate("switch", switch, "automatic recoveries are enabled", is_bypassed=True),
+    Gate("pause", pause, "the cluster is not paused", is_bypassed=True),
+    Gate("downtime", downtime, "it is not in downtime", is_bypassed=True),
     Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {code_for(finding.orchestrator_code)}"),
     Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
-    Gate("observers", observers, seen_by),
+    Gate("observers", observers, seen_by, is_bypassed=True),
     Gate("throttle", throttle, "no IO thread was restarted there recently"),
-    Gate("flapping", flapping, "no promotion within the block period"),
-    Gate("repetition", repetition, "not repeated within the block period"),
-    Gate("brake", brake, lambda _, context: f"fewer than {context.brake}"),
-    Gate("last_attempt", back_off, "no attempt had failed, or the next one was due"),
-    Gate("hooks", _hooks, "no detection hook objected"),
+    Gate("flapping", flapping, "no promotion within the block period", is_bypassed=True),
+    Gate("repetition", repetition, "not repeated within the block period", is_bypassed=True),
+    Gate("brake", brake, lambda _, context: f"fewer than {context.brake}", is_bypassed=True),
+    Gate("last_attempt", back_off, "no attempt had failed, or the next one was due", is_bypassed=True),
+    Gate("hooks", _hooks, "no detection hook objected", is_bypassed=True),
     Gate("log", _forbidden, "no downtime, setting or policy forbade it"),
 )
 
@@ -132,7 +149,7 @@ def gates_of(action: Action) -> list[Gate]:
 
 
 def first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> BlockedFinding | None:
-    closed = next((result for result in (gate.check(finding, context) for gate in gates) if result is not None), None)
+    closed = next((result for result in (gate.holds(finding, context) for gate in gates) if result is not None), None)
     return None if closed is None else blocked_by(finding, closed)
 
 
@@ -169,7 +186,7 @@ def gate_states(finding: Finding, context: GateContext, gates: Sequence[Gate] = 
 
 
 def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
-    closed = gate.check(finding, context)
+    closed = gate.holds(finding, context)
     if closed is None:
         text = gate.passed if isinstance(gate.passed, str) else gate.passed(finding, context)
         return GateState(gate.name, open=True, description=text)

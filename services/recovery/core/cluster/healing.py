@@ -49,10 +49,10 @@ def healed_promotions(
     if not is_whole or healthy_since is None or now - healthy_since < HEALTHY_FOR:
         return []
     history = [record.recovery for record in sorted(records, key=lambda record: record.register_time or now)]
-    return blocking if all(_lost_nothing(recovery, history) for recovery in blocking) else []
+    return blocking if all(lost_nothing(recovery, history) for recovery in blocking) else []
 
 
-def _lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
+def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
     """Return whether that is proven, or no loss is known and the old primary has rejoined with all its data."""
     loss = with_actual_loss(promotion, history).loss
     if loss is None or loss.state is LossState.PROVEN_NONE:

@@ -169,9 +169,6 @@ def moment(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M:%S} UTC"
 
 
-BY_HAND: Final = "`primacy recover` starts the recovery by hand"
-
-
 def remedy_of(scope: Scope | None) -> str:
     """Return how to let recovery act if a policy forbids it, in one sentence.
 
@@ -201,7 +198,7 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
     return Closed(
         BlockerKind.RECOVERIES_DISABLED,
         f"automatic recoveries are disabled for all clusters by {author(setting.written)}",
-        f"`primacy setting set recoveries on --reason …` enables them; {BY_HAND}",
+        "`primacy setting set recoveries on --reason …` enables them",
         by=setting.written.owner,
     )
 
@@ -212,7 +209,7 @@ def pause(finding: Finding, context: GateContext) -> Closed | None:
         return None
     until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
     reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"
-    unblocks = f"`primacy resume {finding.cluster_alias or finding.cluster_id}`; {BY_HAND}"
+    unblocks = f"`primacy resume {finding.cluster_alias or finding.cluster_id}` ends the pause"
     return Closed(BlockerKind.PAUSED, reason, unblocks, paused.end_time, paused.owner)
 
 
@@ -221,11 +218,11 @@ def downtime(finding: Finding, context: GateContext) -> Closed | None:
     if item is not None:
         scope, end_time = Scope.of(item), end_of(item)
         reason = f"{scope} is in downtime until {moment(end_time)}, by {author(item.written)}"
-        unblocks = f"`primacy downtime end {_name(scope)}`, or wait until it ends; {BY_HAND}"
+        unblocks = f"`primacy downtime end {_name(scope)}` ends the downtime; or wait until it ends"
         return Closed(BlockerKind.DOWNTIME, reason, unblocks, end_time, item.written.owner)
     if not finding.downtimed:
         return None
-    return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", f"wait until it ends; {BY_HAND}")
+    return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", "wait until it ends")
 
 
 def _name(scope: Scope) -> str:
@@ -238,8 +235,8 @@ def observers(finding: Finding, context: GateContext) -> Closed | None:
     reason = finding.observation.reason_to_wait(context.policy.min_observers, context.policy.without_observers)
     if not reason:
         return None
-    asking_fewer = "`primacy policy set SCOPE --observers N --without act --reason WHY`"
-    unblocks = f"wait for the same result on enough nodes; {asking_fewer}; {BY_HAND}"
+    asking_fewer = f"`primacy policy set {finding.cluster_id} --observers 1 --without act --reason WHY`"
+    unblocks = f"wait for the same result on enough nodes; or {asking_fewer} lets one node decide"
     stored = context.policy.sources.get("min_observers", pb.Policy())
     return Closed(BlockerKind.OBSERVERS, reason, unblocks, by=stored.written.owner)
 

@@ -31,7 +31,6 @@ from services.recovery.core.model.step import RecoveryKind, StepKind, StepState,
 from services.recovery.core.positions import by_position, drained, executed, missing, received, union, without
 from services.recovery.core.procedures.planning import decide
 from services.recovery.core.procedures.refusals import refused
-from services.recovery.core.procedures.steps import time_until_writes
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.situation import Situation, instance_of, unreadable
 from services.shared.mysql.change_source import LATER
@@ -89,10 +88,7 @@ def plan(
     if run.rescue is not None:
         proof = f"none if the agent of {situation.failed} can read its binary log, which this plan assumes"
         decision = replace(decision, loss=Loss(LossState.UNKNOWN, proof=proof))
-    first = decision.drained
-    promotes = first is not None and run.is_done(StepKind.PROMOTE)
-    estimate = time_until_writes(steps, instance_of(snapshot, first), situation.failed) if first and promotes else None
-    return replace(decision, steps=steps, expected_outage=estimate)
+    return replace(decision, steps=steps)
 
 
 def _recovery(situation: Situation) -> Recovery:

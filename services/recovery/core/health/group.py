@@ -18,7 +18,7 @@ from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.cluster.registry_gates import moment
-from services.recovery.core.health.verdict import DATA_CENTER_LOST, condition_of, problem
+from services.recovery.core.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
 from services.shared.registry.items import Registry, author
 
 STALE_AFTER: Final = timedelta(seconds=15)
@@ -197,7 +197,7 @@ def _automation_problems(
 def _silent_nodes(view: GroupView) -> Iterator[Condition]:
     if names := ", ".join(sorted(name for name, report in view.peers.items() if report is None)):
         why = (
-            "node-down",
+            NODE_DOWN,
             f"recovery on {names} does not respond",
             "start the node, or check the network and the recovery endpoint of its member",
         )

@@ -11,7 +11,7 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
-from services.recovery.core.cluster.registry_gates import BY_HAND, Closed
+from services.recovery.core.cluster.registry_gates import Closed
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import SideEffects
 from services.recovery.core.health.group import not_ready
@@ -209,12 +209,10 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
     """Yield the recoveries that are blocked now, then the gates that would block a failover."""
     for finding in blocked:
         if finding.blocker not in _EXPECTED_BLOCKERS:
-            evidence = f"the recovery of {finding.instance} is blocked: {finding.reason}"
-            remedy = finding.unblocks.replace("`primacy recover`", f"`primacy recover {finding.instance}`")
-            yield not_ready(RECOVERY_BLOCKED, evidence, remedy, finding.instance)
+            evidence = f"{finding.instance} is not recovered yet: {finding.reason}"
+            yield not_ready(RECOVERY_BLOCKED, evidence, finding.unblocks, finding.instance)
     for gate in gates:
-        evidence = f"an automatic failover would be blocked: {gate.reason}"
-        yield not_ready(gate.blocker.value.replace("_", "-"), evidence, gate.unblocks.removesuffix(f"; {BY_HAND}"))
+        yield not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.unblocks)
 
 
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:

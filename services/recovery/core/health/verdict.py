@@ -21,6 +21,7 @@ _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 """The limit while another condition is pending: a replica that restarts is also missing as a candidate."""
 _MOST_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
+NODE_DOWN: Final = "node-down"
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
     Condition.TYPE_WRITABLE,
@@ -158,13 +159,17 @@ def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) 
 
 
 def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:
-    """Return the worst verdict with its cause. The group comes first: it may explain the clusters."""
+    """Return the worst verdict with its cause.
+
+    The group comes first, because it may explain the clusters. A missing node does not: it has usually failed together
+    with a server, and the story of that cluster matters more.
+    """
     cause = cause_of(conditions)
     verdict, summary = verdict_of(cause), cause.evidence
     unhealthy = [cluster for cluster in clusters if cluster.verdict != pb.VERDICT_HEALTHY]
     worst = min(unhealthy, key=lambda cluster: (-cluster.verdict, cluster.name), default=None)
-    if worst is not None and worst.verdict > verdict:
-        verdict, summary = worst.verdict, f"{worst.name}: {cause_of(worst.conditions).evidence}"
+    if worst is not None and (worst.verdict > verdict or cause.reason == NODE_DOWN):
+        verdict, summary = max(verdict, worst.verdict), f"{worst.name}: {worst.story.headline}"
     elif verdict == pb.VERDICT_HEALTHY:
         summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
     return pb.FleetHealth(verdict=verdict, summary=summary, conditions=conditions)

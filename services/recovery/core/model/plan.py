@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Final, Self
 
 from services.recovery.core.model.step import RecoveryKind, Step
@@ -177,7 +177,6 @@ class Plan:
     refusal: PlanRefusal | None = None
     refusal_reason: str = ""
     interim: InstanceKey | None = None
-    expected_outage: timedelta | None = None
     warning: str = ""
 
     @property

@@ -169,12 +169,33 @@ class Recovery:
     expected_version: int | None = None
     trace_id: str = ""
     parent_span_id: str = ""
+    failure_time: datetime | None = None
 
     @property
     def counts_as_promotion(self) -> bool:
         """Whether it counts as a promotion for anti-flapping if it succeeds; not if the primary stays the same."""
         publish = self.last_step(StepKind.PUBLISH)
         return self.kind.counts_as_promotion and (publish is None or publish.state is not StepState.SKIPPED)
+
+    @property
+    def promotion_time(self) -> datetime | None:
+        """When the new primary began to accept writes; None = no server was promoted."""
+        promote = self.last_step(StepKind.PROMOTE)
+        if promote is None or promote.start_time is None or promote.state is not StepState.DONE:
+            return None
+        return promote.end_time or promote.start_time
+
+    @property
+    def outage(self) -> timedelta | None:
+        """The measured time without a writable primary; None = not known, as after a promotion by hand."""
+        if self.write_block is not None:
+            return self.write_block
+        promote, end = self.last_step(StepKind.PROMOTE), self.promotion_time
+        is_adopted = self.target is not None and self.started_by == AUTOMATIC
+        if promote is None or promote.elapsed is None or end is None or self.start_time is None or is_adopted:
+            return None
+        waited = sum((timing.elapsed for timing in self.phases if timing.phase in ("confirm", "decide")), timedelta())
+        return end - min(self.start_time - waited, self.failure_time or end)
 
     @property
     def target(self) -> InstanceKey | None:

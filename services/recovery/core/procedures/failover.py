@@ -41,7 +41,7 @@ from services.recovery.core.procedures.promotion import (
     take_choice,
     with_rollback,
 )
-from services.recovery.core.procedures.refusals import Obstacle, refused
+from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.steps import (
     catch_up_step,
@@ -379,7 +379,7 @@ def _to_target(situation: Situation, choice: Choice, best: Outcome, target: Inst
     """Plan the promotion of the requested replica; if it cannot be promoted, another one is."""
     named = next((replica for replica in situation.replicas if replica.key == target), None)
     if named is None:
-        reason = f"{target} does not replicate from {situation.failed}"
+        reason = why_no_target(situation, target)
         return refused(situation, explain(choice, best), PlanRefusal.TARGET_NOT_DIRECT_REPLICA, reason)
     if banned := why_banned(named, situation.policy):
         reason = f"{target} is never promoted: {banned[1]}"

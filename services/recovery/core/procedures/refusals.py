@@ -15,6 +15,7 @@ from services.recovery.core.model.plan import (
     PromotionCandidate,
 )
 from services.recovery.core.situation import Situation
+from services.shared.topology.key import InstanceKey
 
 Obstacle = tuple[PlanRefusal, str]
 _WITHOUT_PROMOTION = Loss(LossState.UNKNOWN, "", "no replica may be promoted")
@@ -30,3 +31,10 @@ def refused(situation: Situation, candidates: Sequence[PromotionCandidate], refu
     return situation.plan(
         None, (), _WITHOUT_PROMOTION, candidates=ranked(none_chosen), refusal=refusal, refusal_reason=reason
     )
+
+
+def why_no_target(situation: Situation, target: InstanceKey) -> str:
+    """Return why a requested server that is not a replica of the primary cannot be promoted."""
+    if target == situation.failed:
+        return f"{target} is already the primary; name one of its replicas"
+    return f"{target} does not replicate from {situation.failed}"

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from datetime import timedelta
 from itertools import chain
-from typing import Final
 
 from services.recovery.core import sequences
 from services.recovery.core.agents import host_of, verification_of
@@ -31,7 +29,7 @@ from services.recovery.core.operations import (
     undo_of,
 )
 from services.recovery.core.policy import PlanningPolicy
-from services.recovery.core.positions import applied_all, by_position, channel_from, kept
+from services.recovery.core.positions import by_position, channel_from, kept
 from services.recovery.core.situation import Situation, read_from
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
@@ -244,29 +242,3 @@ def restore_steps(taken: Sequence[Step]) -> tuple[Step, ...]:
         undos = dict.fromkeys(step.undo for step in steps)  # A repeated step is undone once.
         restores.append(Step(0, StepKind.RESTORE, key, tuple(chain(*undos)), dialect=steps[0].dialect))
     return tuple(restores)
-
-
-TYPICAL: Final = {
-    StepKind.PREFLIGHT: timedelta(milliseconds=50),
-    StepKind.FENCE: timedelta(milliseconds=20),
-    StepKind.BLOCK: timedelta(milliseconds=30),
-    StepKind.FREEZE: timedelta(milliseconds=20),
-    StepKind.CHOOSE: timedelta(milliseconds=5),
-    StepKind.CATCH_UP: timedelta(milliseconds=150),
-    StepKind.DRAIN: timedelta(milliseconds=10),
-    StepKind.PROMOTE: timedelta(milliseconds=30),
-    StepKind.SEMI_SYNC: timedelta(milliseconds=30),
-}
-"""Measured on MySQL 9.7 on one machine. Steps of one kind run in parallel; those after the promotion do not count."""
-
-
-def time_until_writes(steps: Sequence[Step], first: Instance, source: InstanceKey) -> timedelta | None:
-    """Return the expected duration of steps; None if a backlog of unknown size must be applied."""
-    backlog = timedelta()
-    if not applied_all(first, source):
-        channel = channel_from(first, source)
-        if channel is None or channel.lag is None:
-            return None
-        backlog = channel.lag
-    kinds = {step.kind for step in steps}
-    return sum((time for kind, time in TYPICAL.items() if kind in kinds), backlog)

@@ -28,7 +28,7 @@ from services.recovery.core.procedures.promotion import (
     take_choice,
     with_rollback,
 )
-from services.recovery.core.procedures.refusals import Obstacle, refused
+from services.recovery.core.procedures.refusals import Obstacle, refused, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.steps import await_step, block_step, demote_step, preflight_steps
 from services.recovery.core.replicate_from import configured_delay, has_filters, why_not_replicate_from
@@ -204,7 +204,7 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
         return (), (PlanRefusal.NO_REPLICAS, f"{situation.failed} has no replicas")
     if situation.target is not None:
         named = tuple(replica for replica in replicas if replica.key == situation.target)
-        reason = f"{situation.target} does not replicate from {situation.failed}"
+        reason = why_no_target(situation, situation.target)
         return named, None if named else (PlanRefusal.TARGET_NOT_DIRECT_REPLICA, reason)
     if len(replicas) == 1:
         return replicas, None

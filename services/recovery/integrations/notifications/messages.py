@@ -22,6 +22,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.codes import code_for
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.remedy import actions_of
 
 _MOST_TITLES: Final = 20
 _LONGEST_GTID_SET: Final = 200
@@ -141,7 +142,7 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
     """Return the message about a finding that needs a recovery but is blocked; None = the finding has just ended."""
     cluster = blocked.cluster_id if finding is None else finding.cluster_alias or finding.cluster_id
     begin_time = blocked.since_time if finding is None else finding.detect_time
-    to_do = blocked.unblocks or "`primacy blockers` shows what blocks it"
+    to_do, *alternatives = actions_of(blocked.unblocks) or ["`primacy blockers` shows what blocks it"]
     return Notification(
         Severity.CRITICAL,
         cluster,
@@ -149,7 +150,8 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
         (
             f"Problem: {code_for(blocked.orchestrator_code)} at {blocked.instance}{_since(begin_time)}.",
             f"Blocked, because {blocked.reason.rstrip('.')}.",
-            f"To do: {to_do.rstrip('.')}. `primacy failover {cluster}` replaces a primary in spite of most blocks.",
+            f"To do: {to_do}.",
+            *(f"Or: {alternative}." for alternative in alternatives),
         ),
         f"blocked {blocked.instance} {blocked.blocker.value}",
         begin_time,
@@ -159,13 +161,15 @@ def of_blocked(blocked: BlockedFinding, finding: Finding | None) -> Notification
 def of_condition(condition: Condition, cluster: str = "") -> Notification:
     """Return the message about a condition of a cluster, or of the group, that is not true."""
     state = "false" if condition.status == Condition.STATUS_FALSE else "unknown"
+    to_do, *alternatives = actions_of(condition.remedy) or ["`primacy status` shows more"]
     return Notification(
         Severity.CRITICAL if verdict_of(condition) == health_pb2.VERDICT_CRITICAL else Severity.WARNING,
         cluster,
         f"{cluster or 'primacy'}: {condition.evidence.rstrip('.')}",
         (
             f"Problem: {type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
-            f"To do: {condition.remedy.rstrip('.') or '`primacy status` shows more'}.",
+            f"To do: {to_do}.",
+            *(f"Or: {alternative}." for alternative in alternatives),
         ),
         f"{condition.reason} {_server_of(condition) or cluster or condition.evidence.partition(':')[0]}",
         _begin_of(condition),
@@ -387,32 +391,16 @@ def _outcome(recovery: Recovery) -> Facts:
         yield "Error", recovery.error.rstrip(".")
     if (export := recovery.last_step(StepKind.EXPORT)) is not None and export.outcome:
         yield "Export", export.outcome
-    promoted = _promotion_time(recovery)
+    promoted = recovery.promotion_time
     if promoted is not None:
         count = sum(step.kind is StepKind.REPOINT and step.state is StepState.DONE for step in recovery.steps)
         since = f"{recovery.successor} accepts writes since {moment(promoted)}"
         yield "Done", f"{since}; replicas below it: {count}"
-    down = recovery.write_block or _time_to_promotion(recovery)
+    down = recovery.outage
     if down is not None:
         yield "Writes", f"refused for about {down.total_seconds():.1f} s"
     elif recovery.kind.begins_with_freeze and not recovery.state.promoted:
         yield "Writes", "refused until a server is promoted"
-
-
-def _time_to_promotion(recovery: Recovery) -> timedelta | None:
-    promoted = _promotion_time(recovery)
-    if recovery.start_time is None or promoted is None:
-        return None
-    before = sum((timing.elapsed for timing in recovery.phases if timing.phase in ("confirm", "decide")), timedelta())
-    return promoted - recovery.start_time + before
-
-
-def _promotion_time(recovery: Recovery) -> datetime | None:
-    """Return when the new primary began to accept writes; None = no server was promoted."""
-    promote = recovery.last_step(StepKind.PROMOTE)
-    if promote is None or promote.start_time is None or promote.state is not StepState.DONE:
-        return None
-    return promote.start_time + (promote.elapsed or timedelta())
 
 
 def _lost(recovery: Recovery) -> Facts:
@@ -432,7 +420,7 @@ def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
     if recovery.state.promoted and recovery.counts_as_promotion and recovery.end_time and not recovery.acknowledgement:
         until, acknowledge = moment(recovery.end_time + block_period), f"primacy acknowledge {recovery.recovery_id}"
         yield "At risk", f"anti-flapping blocks the next automatic failover until {until}"
-        yield "To do now", f"check the cluster, then allow the next failover with `{acknowledge} --comment …`"
+        yield "Optional", f"check the cluster, then allow the next failover with `{acknowledge} --comment …`"
 
 
 def _to_do(recovery: Recovery) -> Facts:

@@ -1,0 +1,17 @@
+"""The form of a remedy: the recommended action first, then its alternatives, with commands between backticks.
+
+An alternative begins after `; or `, `; if ` or `; otherwise `. Steps of one action are joined with `; then `.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_OUTSIDE_COMMANDS: Final = r"(?=[^`]*(?:`[^`]*`[^`]*)*$)"
+_SEPARATOR: Final = re.compile(rf"; (?:or |(?=if |otherwise )){_OUTSIDE_COMMANDS}")
+
+
+def actions_of(remedy: str) -> list[str]:
+    """Return the actions of a remedy, each a whole clause, the recommended one first; none if it is empty."""
+    return _SEPARATOR.split(remedy) if remedy else []

@@ -1,0 +1,136 @@
+"""What `primacy status` shows in each situation, and that the action which it recommends is accepted and helps."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from datetime import UTC, datetime
+from itertools import pairwise
+
+import pytest
+from primacy.recovery.v1 import health_pb2
+
+from services.ctl.text import COLUMNS, plain
+from services.ctl.views.status import health_lines
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.server import Server
+from tests.simulation.promises import health_of
+from tests.simulation.remedies import commands_in, why_not_runnable
+from tests.simulation.test_promises import STRICT, THREE, run
+from tests.support.sites import SemiSync
+
+pytestmark = pytest.mark.quick
+
+_SCREEN = 24
+
+
+def status(fleet: Fleet) -> str:
+    """Return the output of the leading node without its line breaks; it must fit on a screen."""
+    node = max(fleet.nodes, key=lambda node: bool(node.leads))
+    assert node.recovery is not None
+    monitor = node.recovery.health
+    response = health_pb2.GetHealthResponse(fleet=monitor.fleet, clusters=monitor.clusters.values())
+    lines = [plain(content) for content in health_lines(response, datetime.now(UTC))]
+    fleet.world.note("\n".join(["status:", *lines]))
+    assert len(lines) < _SCREEN
+    assert [line for line in lines if len(line) > COLUMNS and not line.lstrip().startswith("`")] == []
+    return " ".join(" ".join(lines).split())
+
+
+async def fail(fleet: Fleet, server: Server, wait_s: float = 25) -> None:
+    server.kill()
+    fleet.checker.on_fault()
+    await asyncio.sleep(wait_s)
+
+
+async def follow_advice(fleet: Fleet) -> str:
+    """Run the commands of the recommended action, which must be accepted; return the first one."""
+    action = health_of(fleet).story.action
+    assert why_not_runnable(action) == ""
+    for line in commands_in(action):
+        fleet.checker.on_fault()
+        assert await fleet.workstation.run(line), line
+    await asyncio.sleep(10)
+    return commands_in(action)[0]
+
+
+def test_lost_site_is_told_as_a_failover_that_needs_no_operator() -> None:
+    async def script(fleet: Fleet) -> None:
+        assert status(fleet).endswith("writes work on p.dc1. A failover now would promote r1.dc2, and lose nothing.")
+        with fleet.world.cut("dc1"):
+            fleet.checker.on_fault()
+            for _ in range(40):
+                await asyncio.sleep(1)
+                assert "no recovery exists" not in status(fleet)
+            story = re.fullmatch(
+                r"WARNING: \S+: writes work\. Failed over just now, p\.dc1 -> r\d\.dc\d: ([\d.]+) s, nothing lost\."
+                r" Protection is reduced: p\.dc1 \(site dc1\) is down\. It will rejoin by itself.*"
+                r" Automatic failover is on hold for 60 more minutes, because one has just happened\."
+                r" Nothing to do\. .*",
+                status(fleet),
+            )
+            assert story
+            assert "Nodes: recovery on" in story[0]
+            times_s = [write.time_s for write in fleet.clusters[0].writes.values()]
+            stall_s = max(later - earlier for earlier, later in pairwise(times_s))
+            assert float(story[1]) == pytest.approx(stall_s, abs=2), "the outage includes the failure timeout"
+
+    run(script, THREE, STRICT)
+
+
+def test_second_failover_names_its_hold_and_the_one_command_that_ends_it() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        await fail(fleet, cluster.members[0])
+        assert "the last writes may be lost. Protection is reduced: p.dc1 (site dc1) is down. Keep its" in status(fleet)
+        second = cluster.published
+        assert second is not None
+        await fail(fleet, second, 10)
+        assert re.match(
+            rf"CRITICAL: \S+: writes fail: the primary {second.host} \(site dc\d\) is down\."
+            r" primacy waits: automatic failover is on hold for 60 more minutes",
+            status(fleet),
+        )
+        assert (await follow_advice(fleet)).startswith("acknowledge")
+        assert cluster.published is not second
+
+    run(script, THREE)
+
+
+@pytest.mark.parametrize(
+    ("command", "advice"),
+    [
+        ("setting set recoveries off", "setting set recoveries on"),
+        ("pause p.dc1:3306", "resume"),
+        ("downtime begin p.dc1:3306", "downtime end"),
+        ("policy set fleet --mode advise", "policy set fleet --mode act"),
+    ],
+)
+def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster = fleet.clusters[0]
+        assert await fleet.workstation.run(command)
+        await fail(fleet, cluster.members[0], 10)
+        assert "writes fail: the primary p.dc1 (site dc1) is down. primacy waits: " in status(fleet)
+        assert (await follow_advice(fleet)).startswith(advice)
+        assert cluster.published is not cluster.members[0]
+
+    run(script, THREE, semi_sync=SemiSync.NO_TIMEOUT)
+
+
+def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
+    async def script(fleet: Fleet) -> None:
+        await fleet.clusters[0].members[2].channel.stop(receiver=True, applier=False)
+        await asyncio.sleep(7)
+        assert "To do: wait a few seconds" in status(fleet)
+        await asyncio.sleep(15)
+        assert "writes work on p.dc1. Protection is reduced: r2.dc3:3306: its IO thread is stopped." in status(fleet)
+        assert await follow_advice(fleet) == "replication start r2.dc3:3306"
+        assert status(fleet).startswith("healthy")
+
+    run(script, THREE)
+
+
+@pytest.mark.parametrize("command", ["rule set db1:3306 must_not", "policy set shop --observers N --reason x", "mend"])
+def test_wrong_command_in_a_remedy_is_noticed(command: str) -> None:
+    assert why_not_runnable(f"`primacy status`; or `primacy {command}`")
