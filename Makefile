@@ -42,8 +42,18 @@ SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/n
 PYTEST = PYTHONHASHSEED=0 $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 VERSIONS ?= mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
 
-help: ## List what can be made
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
+# Each title, and its targets. The text of a target is the comment after its name.
+HELP := "Try it: demo playground examples" \
+  "Develop: setup format lint lint-api breaking docs site clean" \
+  "Test: test test-unit test-full test-versions test-compose test-install test-helm lab stores" \
+  "Search for faults: simulate faults mutants search" \
+  "Search for faults in consensus alone: simulate-raft chaos fuzz" \
+  "Measure and draw: bench console-picture demo-picture" \
+  "Release: protos packages release-stores release"
+
+help:
+	@for group in $(HELP); do echo "$${group%%:*}"; for target in $${group#*:}; do \
+	  sed -n "s/^$$target:.*## /  $$target\t/p" $(MAKEFILE_LIST); done; echo; done | expand -t 19
 
 setup: $(VENV)/.complete ## Install the locked Python packages into .venv
 

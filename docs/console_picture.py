@@ -56,7 +56,7 @@ async def draw() -> None:
             replica.channels[0].io_state = topology_pb2.THREAD_STATE_CONNECTING
             replica.channels[0].io_error = "reconnecting to its source"
         node.change(*shop)
-        node.find(failed, "shop-1:3306 does not respond, and none of its 3 replicas receives from it any more.")
+        node.find(failed, "writes fail: the primary shop-1 (site fra) is down.", "wait until the failover has ended")
         node.send("WatchRecords", journal_pb2.WatchRecordsResponse(changed=[_running(failed, chosen)]))
         await expect(page.locator(".card.critical")).to_have_count(1)
         await page.wait_for_timeout(_SETTLED_MS)

@@ -25,6 +25,9 @@ contents:
   - {src: "${STAGE}/completion.fish", dst: /usr/share/fish/vendor_completions.d/primacy.fish, expand: true}
   - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/vendor-completions/_primacy, expand: true, packager: deb}
   - {src: "${STAGE}/completion.zsh", dst: /usr/share/zsh/site-functions/_primacy, expand: true, packager: rpm}
+  # Messages name these pages, as `docs/how-to/….md`.
+  - {src: docs/how-to, dst: /usr/share/doc/primacy/docs/how-to, type: tree}
+  - {src: docs/concepts, dst: /usr/share/doc/primacy/docs/concepts, type: tree}
   - {src: LICENSE, dst: /usr/share/doc/primacy/copyright, packager: deb}
   - {src: LICENSE, dst: /usr/share/licenses/primacy/LICENSE, type: license, packager: rpm}
   # The included OpenSSL trusts the authorities of the system.

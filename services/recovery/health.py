@@ -24,6 +24,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.health import readiness
 from services.recovery.core.health.agents import Reports, agent_problems, agents_summary
 from services.recovery.core.health.group import GroupView, group_conditions, not_ready
+from services.recovery.core.health.lag_history import LagHistory, highest_lag
 from services.recovery.core.health.readiness import DryRun
 from services.recovery.core.health.story import ClusterFacts, story_of
 from services.recovery.core.health.verdict import analysed_conditions, cluster_health, dated, fleet_health, with_remedy
@@ -99,6 +100,7 @@ class HealthMonitor:
         self._assessed: dict[str, object] = {}
         """The evidence of the last assessment of each cluster, oldest first."""
         self._rehearsed: dict[str, _Rehearsed] = {}
+        self._lags = defaultdict[str, LagHistory](LagHistory)
         self._waiting: dict[str, None] = {}
         """Clusters that wait for a rehearsal, longest first."""
         self._budget_s, self._budget_time_s = _CPU_BURST_S, monotonic_s()
@@ -121,6 +123,10 @@ class HealthMonitor:
                         yield change
             except WatchEnded:
                 return
+
+    def lag_history(self, cluster_id: str) -> list[pb.LagSample]:
+        """Return the lag of a known cluster in each minute of the last day, oldest first."""
+        return [pb.LagSample(begin_time=begin, lag=lag) for begin, lag in self._lags[cluster_id].samples()]
 
     def end_watches(self) -> None:
         self._watchers.end()
@@ -154,7 +160,7 @@ class HealthMonitor:
 
         removed = sorted(self.clusters.keys() - evidence.keys())
         for cluster_id in removed:
-            for table in (self.clusters, self._assessed, self._rehearsed, self._waiting):
+            for table in (self.clusters, self._assessed, self._rehearsed, self._waiting, self._lags):
                 table.pop(cluster_id, None)
         for cluster_id in due:
             self._assessed.pop(cluster_id, None)
@@ -270,6 +276,7 @@ class HealthMonitor:
             health.agents[str(key)].CopyFrom(report)
         if primary:
             health.agents_summary = agents_summary(reports, primary.key, members, policy)
+        self._lags[cluster_id].note(now, highest_lag(members) if shared.blindness is None else None)
         history = state.history_of(cluster_id)
         if rehearsed and rehearsed.summary:
             health.rehearsal.CopyFrom(rehearsed.summary)

@@ -118,6 +118,17 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
     run(script, THREE, semi_sync=SemiSync.NO_TIMEOUT)
 
 
+def test_policy_is_set_for_a_cluster_by_its_name() -> None:
+    async def script(fleet: Fleet) -> None:
+        assert not await fleet.workstation.run("policy set shop --mode advise")
+        assert await fleet.workstation.run(f"name set {fleet.clusters[0].cluster_id} shop")
+        assert await fleet.workstation.run("policy set shop --mode advise")
+        await asyncio.sleep(3)
+        assert "shop: writes work on p.dc1. No automatic failover: the mode is advise." in status(fleet)
+
+    run(script, THREE)
+
+
 def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
     async def script(fleet: Fleet) -> None:
         await fleet.clusters[0].members[2].channel.stop(receiver=True, applier=False)

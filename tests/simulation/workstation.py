@@ -93,6 +93,8 @@ def call_of(line: str) -> Call | None:
             return REGISTRY, registry_pb2.BeginDowntimeRequest(instance=instance, duration=Duration(seconds=3600))
         case ["downtime", "end", instance]:
             return REGISTRY, registry_pb2.EndDowntimeRequest(instance=instance)
+        case ["name", "set", cluster, alias]:
+            return REGISTRY, registry_pb2.SetClusterNameRequest(cluster_id=cluster, alias=alias)
         case ["setting", "set", name, value, *_]:
             return REGISTRY, registry_pb2.SetSettingRequest(name=name, value=value)
         case ["policy", "set", scope, *options] if "--plan" not in options:

@@ -379,7 +379,10 @@ def _canonical(field: Any, value: Any, path: str, longest: int = MAX_REASON, *, 
         case bool():
             return value or field.name == "fleet"
         case str() if field.name == "cluster_id":
-            return uuid_from_request(value, path)
+            try:
+                return uuid_from_request(value, path)
+            except InvalidField:
+                raise InvalidField(path, "is not a UUID, nor the name of a known cluster") from None
         case str() if field.name == "principal":
             return typed(_text(value, path, longest=MAX_TEXT))
         case str() if field.name == "name":

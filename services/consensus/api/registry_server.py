@@ -42,6 +42,7 @@ from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DomainError, InstanceUnknown
 from services.shared.runtime.paging import page_of
 from services.shared.runtime.system import new_uuid
+from services.shared.topology.instance import is_endpoint
 
 
 async def read_registry(app: ConsensusApp, *, linearizable: bool, min_index: int) -> Registry:
@@ -209,9 +210,25 @@ def replaced_item(app: ConsensusApp, method: str, request: Any) -> registry_pb2.
     item_method = ITEM_METHODS.get(method)
     if item_method is None or item_method.lists or request.validate_only:
         return None
+    _resolve_cluster(app, request)
     key = key_of(item_method.kind, item_from_request(item_method.kind, request, item_method.kind.key))
     item = app.loop.machine.registry.get(item_method.kind.name, key)
     return None if item is None else item.message
+
+
+def _resolve_cluster(app: ConsensusApp, request: Any) -> None:
+    """Replace the name of a cluster in a request by its ID; anything else is left to the validation.
+
+    An alias in the form of an endpoint is not resolved: that server may belong to another cluster by now.
+    """
+    scope, machine = getattr(request, "policy", request), app.loop.machine
+    name = getattr(scope, "cluster_id", "")
+    if not name or is_endpoint(name) or machine.directory.get(name) is not None:
+        return
+    named = [item.value.cluster_id for item in machine.registry.all("cluster_name") if item.value.alias == name]
+    published = None if named else machine.directory.find(name)
+    if named or published is not None:
+        scope.cluster_id = named[0] if published is None else published.cluster_id
 
 
 class RegistryServicer(pb_grpc.RegistryServiceServicer):
@@ -225,6 +242,7 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
 
     def _serving(self, method: ItemMethod) -> Callable[[Any, Any], Awaitable[Message]]:
         async def serve(request: Any, context: Any) -> Message:
+            _resolve_cluster(self._app, request)
             if method.lists:
                 return await self._list(method, request)
             request.request_id = request.request_id or str(new_uuid())

@@ -36,7 +36,7 @@ from services.shared.runtime.clock import utc_now
 
 async def follow(suite: Suite, recovery_id: str) -> AsyncIterator[pb.Recovery]:
     """Yield the complete recovery, first as it is, then at each change until it has ended, or raise `CtlError`."""
-    request = pb.WatchRecoveryRequest(recovery_id=recovery_id)
+    request = pb.WatchRecoveryRequest(recovery_id=recovery_id, view=pb.RECOVERY_VIEW_FULL)
     async for message in suite.watch(RECOVERY.stream(lambda stub: stub.WatchRecovery, request)):
         if not message.HasField("recovery"):
             continue

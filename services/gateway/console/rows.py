@@ -176,6 +176,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
     return _compact(
         state=_word(health_pb2.Verdict, cluster.verdict, "VERDICT_"),
         name=cluster.name,
+        story=MessageToDict(cluster.story) or None,
         cause=_word(analysis_pb2.Condition.Type, cluster.cause, "TYPE_") if cluster.cause else None,
         conditions=[_condition(condition) for condition in cluster.conditions],
         rehearsal=MessageToDict(cluster.rehearsal) or None,
@@ -214,9 +215,14 @@ _UNTIL_WRITABLE: Final = frozenset(
 
 
 def _takeover_ms(recovery: recovery_pb2.Recovery) -> int | None:
-    """Return the time from the first suspicion to a new writable primary; None if there is none."""
+    """Return the time from the failure to a new writable primary; None if there is none."""
     phases = {timing.phase: timing.elapsed.ToMilliseconds() for timing in recovery.phases}
-    return sum(phases[name] for name in _UNTIL_WRITABLE & phases.keys()) if "promote" in phases else None
+    if "promote" not in phases:
+        return None
+    if recovery.HasField("failure_time"):
+        undecided_ms = recovery.start_time.ToMilliseconds() - recovery.failure_time.ToMilliseconds()
+        phases["suspect"] = max(0, undecided_ms - phases.get("confirm", 0) - phases.get("decide", 0))
+    return sum(phases[name] for name in _UNTIL_WRITABLE & phases.keys())
 
 
 def group_row(status: consensus_pb2.GetStatusResponse, settings: Sequence[registry_pb2.Setting]) -> Row:

@@ -194,7 +194,7 @@ async def _osc(asked: Asked) -> Any:
     """Return responding replicas whose lag represents the cluster, for online schema changes.
 
     These are the two intermediate primaries with the most replicas, and the two replicas that lag most below each of
-    them, on the first level, and on the third.
+    them, on the first level of each data centre, and on the third level.
     """
     fleet = await one_cluster(asked)
     replicas = [
@@ -209,7 +209,9 @@ async def _osc(asked: Asked) -> Any:
         [replica for replica in replicas if replica.channels[0].source == intermediate.endpoint]
         for intermediate in intermediates[:_OSC_PER_LEVEL]
     )
-    levels = (intermediates, *below, first, third)
+    centers = dict.fromkeys(replica.data_center for replica in first)
+    by_center = ([replica for replica in first if replica.data_center == center] for center in centers)
+    levels = (intermediates, *below, *by_center, third)
     chosen = {replica.endpoint: replica for level in levels for replica in level[:_OSC_PER_LEVEL]}
     return values.listed(chosen.values(), fleet)
 

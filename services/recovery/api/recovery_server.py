@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
+from dataclasses import replace
 from typing import Any, Final
 
 import grpc
@@ -116,7 +117,10 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         clusters = self._named(request.cluster) if request.cluster else list(self._monitor.clusters.values())
         size = request.page_size or MAX_PAGE_SIZE
         page, following = page_of(clusters, lambda cluster: (cluster.cluster_id,), size, request.page_token)
-        return health_pb2.GetHealthResponse(fleet=self._monitor.fleet, clusters=page, next_page_token=following)
+        response = health_pb2.GetHealthResponse(fleet=self._monitor.fleet, clusters=page, next_page_token=following)
+        if request.with_lag_history and request.cluster:
+            response.lag_history.extend(self._monitor.lag_history(clusters[0].cluster_id))
+        return response
 
     def _named(self, name: str) -> list[health_pb2.ClusterHealth]:
         clusters = self._monitor.clusters
@@ -253,8 +257,14 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         self, request: pb.WatchRecoveryRequest, context: Any
     ) -> AsyncIterator[pb.WatchRecoveryResponse]:
         recovery_id = convert_requests.fields_from_request(request, "recovery_id")["recovery_id"]
+        sent, is_full = None, request.view == pb.RECOVERY_VIEW_FULL
         async for revision, recovery in self._app.archive.watch(recovery_id):
-            message = convert.recovery_to_proto(recovery) if recovery is not None else None
+            if recovery is None:
+                yield pb.WatchRecoveryResponse(revision=revision)
+                continue
+            shown = recovery if is_full else replace(recovery, steps=(), candidates=(), gates=(), policy=(), phases=())
+            message = convert.recovery_to_proto(shown) if is_full or shown != sent else None
+            sent = shown
             yield pb.WatchRecoveryResponse(revision=revision, recovery=message)
 
     async def ListBlockers(self, request: pb.ListBlockersRequest, context: Any) -> pb.ListBlockersResponse:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
-from primacy.recovery.v1 import change_pb2, recovery_pb2, topology_pb2
+from primacy.consensus.v1 import journal_pb2
+from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
 from services.shared.topology.convert import key_from_proto
@@ -151,6 +153,35 @@ async def test_findings_that_were_held_back_are_shown(page: Page) -> None:
         await expect(page.locator("main")).to_contain_text("the leading node started then")
 
 
+async def test_timeline_shows_the_primaries_the_lag_and_the_failover(page: Page) -> None:
+    fleet, now = cluster_named("shop", 2), datetime.now(UTC)
+    node = ScriptedNode(fleet)
+    lags = [
+        health_pb2.LagSample(begin_time=now - timedelta(minutes=age), lag=timedelta(seconds=lag_s))
+        for age, lag_s in ((300, 40), (21, 0), (20, 12), (19, 3))
+    ]
+    node.answers["GetHealth"] = lambda _: health_pb2.GetHealthResponse(lag_history=lags)
+    failover = recovery_pb2.Recovery(
+        kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, state="STATE_SUCCEEDED", successor=fleet[0].endpoint
+    )
+    record = journal_pb2.RecoveryRecord(
+        recovery_id="1",
+        cluster_id=fleet[0].cluster_id,
+        failed_instance=fleet[1].endpoint,
+        data=failover.SerializeToString(),
+        register_time=now - timedelta(minutes=20),
+        close_time=now - timedelta(minutes=20),
+    )
+    node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[record])
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await expect(page.locator(".timeline .term")).to_have_text(["shop-1:3306", "shop-2:3306"])
+        await expect(page.locator(".timeline .highest")).to_have_text("at most 12 s")
+        await expect(page.locator(".timeline .event")).to_have_attribute("href", "#/recovery/1")
+        await page.get_by_role("button", name="Last day").click()
+        await expect(page.locator(".timeline .highest")).to_have_text("at most 40 s")
+
+
 async def _drag(page: Page, server: str, target: str) -> None:
     await page.locator(f"[data-server='{server}']").hover()
     await page.mouse.down()
@@ -248,7 +279,8 @@ async def test_remedies_are_buttons_and_names_lack_their_common_domain(page: Pag
         await expect(page.locator(".card.good b")).to_have_text(["shop-1:3306", "shop-2:3306", "shop-3:3306"])
         commands = (*_REMEDIES, "failover shop --unknown-option")
         node.find(fleet[0], "it is dead", ", or ".join(f"`primacy {command}`" for command in commands))
-        await expect(page.locator(".problems code")).to_have_text(["primacy failover shop --unknown-option"])
+        await expect(page.locator(".problems code")).to_have_count(len(commands))
+        await expect(page.locator(".problems button")).to_have_count(len(_REMEDIES))
         for command, method in _REMEDIES.items():
             await page.get_by_title(f"primacy {command}").click()
             await page.get_by_label("Reason").fill("test")

@@ -137,7 +137,9 @@ async def test_leader_that_does_not_answer_is_named(follower: Served) -> None:
 async def test_recovery_that_was_just_started_is_found(leader: Served) -> None:
     leader.node.node_state.change_findings((FINDING,), (), first=False)
     await leader.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
-    watch = leader.stub.WatchRecovery(pb.WatchRecoveryRequest(recovery_id=REQUEST), timeout=10)
+    watch = leader.stub.WatchRecovery(
+        pb.WatchRecoveryRequest(recovery_id=REQUEST, view=pb.RECOVERY_VIEW_FULL), timeout=10
+    )
     first = watch.read()
     await leader.node.closed()
     leader.node.echo()

@@ -208,7 +208,10 @@ async def test_every_stream_adds_up_to_its_list(lab: Lab, tmp_path: Path) -> Non
             await compare_after("name delete shop", f"tag delete {replica} role")
 
             recovery_id = (await _call(node, "StartFailover", cluster=primary)).recovery.recovery_id
-            progress = [message.recovery async for message in _call(node, "WatchRecovery", recovery_id=recovery_id)]
+            progress = [
+                message.recovery
+                async for message in _call(node, "WatchRecovery", recovery_id=recovery_id, view="RECOVERY_VIEW_FULL")
+            ]
             assert progress[-1] == (await _call(node, "GetRecovery", recovery_id=recovery_id)).recovery
             await compare_after()
             await compare_after("acknowledge --all --comment test", f"forget {primary}")

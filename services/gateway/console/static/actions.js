@@ -4,7 +4,7 @@ import { call, stream } from './api.js';
 import { h } from './dom.js';
 import { asWords, clusterId, fleet, get, sentence, shorten } from './fleet.js';
 import { candidates, lossNotice, stepList } from './plan.js';
-import { duration, facts, href, mark, span } from './show.js';
+import { facts, href, mark } from './show.js';
 import { update } from './updates.js';
 
 /** What the dialog shows; null = it is closed. */
@@ -72,7 +72,7 @@ function finish(action, state, problem) {
 async function watch(action, signal) {
   while (!signal.aborted && current === action && ['running', 'ended'].includes(action.phase)) {
     try {
-      for await (const { recovery } of stream('RecoveryService/WatchRecovery', { recovery_id: action.id }, signal)) {
+      for await (const { recovery } of stream('RecoveryService/WatchRecovery', { recovery_id: action.id, view: 'RECOVERY_VIEW_FULL' }, signal)) {
         if (!recovery) continue;
         action.record = recovery;
         if (recovery.endTime) finish(action, recovery.state, recovery.error);
@@ -161,7 +161,7 @@ function progress(action) {
 }
 
 function fromRecoveryPlan({ plan }) {
-  const { refusal: code, refusalReason, chosen, loss, expectedOutage, steps, lostReplicas } = plan;
+  const { refusal: code, refusalReason, chosen, loss, steps, lostReplicas } = plan;
   return {
     refusal: code,
     reason: refusalReason,
@@ -171,7 +171,6 @@ function fromRecoveryPlan({ plan }) {
     loss: !code && loss,
     facts: [
       ['New primary', shorten(chosen)],
-      ['No writes for', expectedOutage && `about ${span(duration(expectedOutage))}`],
       ['Will not follow', lostReplicas?.join(', ')],
     ],
   };

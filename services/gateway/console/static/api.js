@@ -43,6 +43,7 @@ const PACKAGES = {
   AnalysisService: 'analysis',
   RecoveryService: 'recovery',
   ClusterService: 'recovery',
+  HealthService: 'recovery',
   TopologyService: 'recovery',
   GroupService: 'consensus',
   RegistryService: 'consensus',

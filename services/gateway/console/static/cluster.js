@@ -4,11 +4,12 @@ import { beginDowntime, detach, endDowntime, failover, reattach, rejoin, relocat
 import { call } from './api.js';
 import { h } from './dom.js';
 import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, serversOf, serverState, shorten, summary } from './fleet.js';
-import { metConditions, problem, unmetConditions } from './health.js';
+import { metConditions, problem, story, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
 import { recoveryLine } from './recoveries.js';
 import { remedy } from './remedies.js';
-import { ago, duration, facts, href, longName, mark, plural, span, STATES } from './show.js';
+import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES } from './show.js';
+import { timeline } from './timeline.js';
 import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
 
@@ -43,11 +44,11 @@ export function clusterView(name, selected) {
       ),
     ),
     cluster.running && h('a', { class: 'notice working', href: href('recovery', cluster.running) }, h('b', null, cluster.remark), ' is running. ', h('span', { class: 'go' }, 'Watch the steps')),
-    h('section', { class: 'problems', 'aria-label': 'Conditions' }, problems(cluster)),
+    h('section', { class: 'problems', 'aria-label': 'State' }, problems(cluster)),
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, tree(id, servers, cluster, selected), h('div', { class: 'beside' }, rehearsal(cluster), agents(cluster.health), metConditions(cluster.health), findings(id, servers), past(recoveries))),
+      h('div', { class: 'main' }, tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
       selected && servers.has(selected) && panel(id, cluster, selected, servers),
     ),
   ];
@@ -59,10 +60,12 @@ function subtitle(cluster, id) {
   return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}`;
 }
 
-function problems({ id, health }) {
+function problems({ id, health, state }) {
   if (!health) return problem({ state: 'unknown', title: 'Health is unknown', evidence: fleet.verdict.conditions ? 'there is no verdict on this cluster yet' : fleet.verdict.summary });
-  return unmetConditions(health, id);
+  return story(health.story ?? {}, state, id);
 }
+
+const conditions = (health) => health && h('details', { key: 'conditions' }, h('summary', null, 'Conditions and their evidence'), unmetConditions(health, prose), metConditions(health));
 
 const ORDER = ['critical', 'warning', 'info'];
 
@@ -237,7 +240,7 @@ function rehearsal({ health, primary, running, loss: outlook }) {
     'section',
     { class: 'if-died' },
     h('h2', null, `A failover now ${outlook.word}`),
-    candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(candidate)), ' would take over', expectedOutage ? ` in about ${span(duration(expectedOutage))}.` : '.'),
+    candidate && h('p', null, isReady ? 'If the primary died, ' : 'Once it is ready, ', h('b', null, shorten(candidate)), ' would take over.', expectedOutage && ` The last failover took ${span(duration(expectedOutage))}.`),
     lossNotice(loss),
     h('button', { type: 'button', onclick: () => showPlan(primary) }, 'Show the plan …'),
   );

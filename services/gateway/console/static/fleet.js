@@ -150,7 +150,7 @@ function summarise(id) {
     health,
     state: stateOfVerdict(health),
     running: running?.[0],
-    remark: running ? sentence(running[1]) : (conditionOf(health, health?.cause).evidence ?? (accepted && `Accepted: ${accepted}`)),
+    remark: running ? sentence(running[1]) : health?.cause || accepted ? capitalised(health.story?.headline) : undefined,
     liveReplicas: replicas.filter(([, server]) => !server.down && (isReplica(server) || server.groupRole)).length,
     down: replicas.filter(([, server]) => server.down).length,
     replicas: replicas.map(([name, server]) => serverState(server, get('findings', name))),
@@ -206,10 +206,9 @@ const KINDS = {
   topology_change: 'Topology change',
 };
 
-export const asWords = (name) => {
-  const text = String(name ?? '').replaceAll('_', ' ');
-  return text.charAt(0).toUpperCase() + text.slice(1);
-};
+export const capitalised = (text = '') => text.charAt(0).toUpperCase() + text.slice(1);
+
+export const asWords = (name) => capitalised(String(name ?? '').replaceAll('_', ' '));
 
 export const kindWords = (recovery) =>
   recovery.change ? asWords(recovery.change) : (KINDS[recovery.kind] ?? asWords(recovery.kind));

@@ -1,7 +1,7 @@
 /** The conditions of a cluster or of the group, as recovery reports them. */
 
 import { h } from './dom.js';
-import { asWords, conditionOf } from './fleet.js';
+import { asWords, capitalised, conditionOf } from './fleet.js';
 import { remedy } from './remedies.js';
 import { ago, mark, prose } from './show.js';
 
@@ -26,8 +26,21 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
     advice && h('p', { class: 'body quiet' }, advice),
   );
 
+/** Return the story of a cluster: whether writes work, what has happened, and the one recommended action. */
+export function story({ headline, details = [], action, alternatives = [] }, state, cluster) {
+  const options = alternatives.map((text, index) => h('p', { key: index }, remedy(text, cluster)));
+  return h(
+    'article',
+    { class: `story-of-cluster ${state}` },
+    h('h2', null, prose(capitalised(headline))),
+    details.map((text, index) => h('p', { key: index }, prose(text))),
+    action ? h('p', { class: 'action' }, h('b', null, 'To do: '), remedy(action, cluster)) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
+    options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), options),
+  );
+}
+
 /** Return the conditions that are not true, the most urgent first. Unknown ones are folded if a false one is the cause of the verdict. */
-export function unmetConditions(health, cluster) {
+export function unmetConditions(health, advise = remedy) {
   const title = ({ type, status }) => `${asWords(type)}: ${status === 'false' ? 'no' : 'unknown'}`;
   const entry = (condition) =>
     problem({
@@ -36,7 +49,7 @@ export function unmetConditions(health, cluster) {
       state: stateOf(condition),
       title: title(condition),
       code: condition.reason,
-      advice: [condition.accepted && ['Accepted: ', prose(condition.accepted), h('br')], remedy(condition.remedy, cluster)],
+      advice: [condition.accepted && ['Accepted: ', prose(condition.accepted), h('br')], advise(condition.remedy)],
     });
   // Among equals, a blocked failover is first: its remedy may end an outage.
   const rank = (condition) => 2 * ORDER.indexOf(stateOf(condition)) - (condition.reason === 'recovery-blocked' && stateOf(condition) !== 'critical');

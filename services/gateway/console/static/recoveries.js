@@ -105,7 +105,7 @@ function heldBack() {
 
 /** Return why the recovery of a server is blocked, and how to unblock it. */
 const blockedRecovery = ([name, { cluster, blocker, reason, unblocks, since }]) =>
-  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: remedy(unblocks, cluster, name) });
+  problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: remedy(unblocks, cluster) });
 
 const PHASES = {
   suspect: 'suspect',
@@ -148,7 +148,7 @@ export function recoveryView(id) {
     recovery.phases?.length > 0 && phases(recovery.phases),
     facts(
       ['Without writes for', shown.blocked !== undefined && span(shown.blocked)],
-      ['New primary after', shown.takeover !== undefined && `${span(shown.takeover)}, from the first suspicion`],
+      ['New primary after', shown.takeover !== undefined && `${span(shown.takeover)}, from the failure`],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
       ['Reason', reason],
       ['Do not follow', recovery.lostReplicas?.join(', ')],

@@ -1,9 +1,9 @@
-/** Remedies, in which each command of primacy is a button that opens the dialog of the same action. */
+/** Remedies, as whole sentences, followed by a button for each command of primacy that opens the dialog of the same action. */
 
 import * as actions from './actions.js';
 import { h } from './dom.js';
 import { clusterId, get, shorten, summary } from './fleet.js';
-import { href } from './show.js';
+import { href, prose } from './show.js';
 
 const SERVER = String.raw`(\S+:\d+)`;
 const NAME = String.raw`([^\s-]\S*)`;
@@ -21,9 +21,9 @@ const onTarget = (pattern, label, action) => [pattern, (name, ...rest) => (name 
 /**
  * Return the commands: a pattern, and a function from its groups to the label and the action of the button.
  *
- * A command with an option that no pattern has stays text: a button must not do something else than the remedy states.
+ * A command with an option that no pattern has has no button: a button must not do something else than the remedy states.
  */
-const commands = (cluster, failed) => [
+const commands = (cluster) => [
   ['acknowledge --all', () => ['Acknowledge all recoveries', () => actions.acknowledge({ all: true })]],
   [`acknowledge --cluster ${NAME}`, (name) => ['Acknowledge the recoveries', () => actions.acknowledge({ cluster: name })]],
   ['acknowledge ([0-9a-f-]{36})', (id) => ['Acknowledge the recovery', () => actions.acknowledge({ recovery_id: id })]],
@@ -37,7 +37,7 @@ const commands = (cluster, failed) => [
       return id && [`${kind === 'failover' ? 'Fail over' : 'Switch over'}${target ? ` to ${target}` : ''}`, () => actions[kind](name ?? id, summary(id).alias, target)];
     },
   ],
-  [`recover(?: ${SERVER})?`, (name = failed) => name && [`Recover ${name}`, () => actions.recover(name)]],
+  onServer('recover', 'Recover', actions.recover),
   onServer('rejoin', 'Rejoin', actions.rejoin),
   onServer('rebuild', 'Rebuild', actions.rebuild),
   onServer('replication reattach', 'Reattach', actions.reattach),
@@ -60,27 +60,30 @@ const commands = (cluster, failed) => [
   onTarget(`downtime end ${NAME}`, 'End the downtime of', actions.endDowntime),
   onTarget(`policy set ${NAME} --mode (act|advise|observe)`, 'Change the policy of', actions.setMode),
   ['setting set recoveries (on|off)', (value) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)]],
-  ['recoveries (?:show )?([0-9a-f-]{36})', (id) => ['The record', open('recovery', id)]],
-  ['(recoveries|blockers)', (name) => [`The list of ${name}`, open('recoveries')]],
-  ['consensus status|policy list|status --full', () => ['The page of the group', open('group')]],
+  ['recoveries (?:show )?([0-9a-f-]{36})', (id) => ['Show the record', open('recovery', id)]],
+  ['(recoveries|blockers)', (name) => [`Show the ${name}`, open('recoveries')]],
+  ['consensus status|policy list|status --full', () => ['Show the group', open('group')]],
   [
     `(?:topology|status|findings|preflight|explain|errant show)(?: ${NAME})?`,
     (name = cluster) => {
       const id = clusterId(name);
       const server = get('server', name) ? name : id && summary(id).primary;
-      return server && [`The page of ${server}`, open('cluster', id, server)];
+      return server && [`Show ${server}`, open('cluster', id, server)];
     },
   ],
 ];
 
-function button(command, cluster, failed) {
-  for (const [pattern, describe] of commands(cluster, failed)) {
+function button(command, cluster) {
+  for (const [pattern, describe] of commands(cluster)) {
     const match = new RegExp(`^primacy (?:${pattern})$`).exec(command.replace(IMPLIED, ''));
     const [label, action] = (match && describe(...match.slice(1))) || [];
     if (label) return h('button', { type: 'button', class: 'remedy', title: command, onclick: action }, shorten(label));
   }
-  return h('code', null, command);
+  return null;
 }
 
-/** Return a remedy, whose commands stand between backticks; `cluster` and `failed` complete those without an argument. */
-export const remedy = (text, cluster, failed) => text?.split('`').map((part, index) => (index % 2 ? button(part, cluster, failed) : shorten(part)));
+/** Return a remedy, whose commands stand between backticks; `cluster` completes those without an argument. */
+export function remedy(text, cluster) {
+  const buttons = (text?.split('`') ?? []).map((part, index) => index % 2 === 1 && button(part, cluster)).filter(Boolean);
+  return [prose(text), buttons.length > 0 && h('span', { class: 'remedies' }, buttons)];
+}
