@@ -176,15 +176,15 @@ simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100
 
 simulate-raft: SECONDS ?= 8
 simulate-raft: setup ## Simulate whole Raft groups: make simulate-raft SEEDS=1000 [FROM=0] [SECONDS=8] [SUITE=full|bare|drift]
-	@$(PYTHON) -m tests.raft_simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
+	@$(PYTHON) -m tests.consensus.raft_simulation --seeds $(SEEDS) --from $(FROM) --seconds $(SECONDS) --suite $(SUITE)
 
 mutants: setup ## Break recovery's guards and the rules of consensus, and put former faults back; each must be detected
 	@$(PYTHON) -m tests.simulation.guard_mutants
 	@$(PYTHON) -m tests.simulation.mutants
-	@$(PYTHON) -m tests.raft_simulation.mutants
+	@$(PYTHON) -m tests.consensus.raft_simulation.mutants
 
 chaos: setup ## Kill, stop and cut off real members under load: make chaos MINUTES=5 [SEED=1], or until KILLS=500
-	@$(PYTHON) -m tests.chaos --minutes $(MINUTES) $(if $(KILLS),--kills $(KILLS)) --seed $(SEED)
+	@$(PYTHON) -m tests.consensus.chaos --minutes $(MINUTES) $(if $(KILLS),--kills $(KILLS)) --seed $(SEED)
 
 faults: MINUTES = 30
 faults: SEED = 0
@@ -194,7 +194,7 @@ faults: setup default-lab ## Random faults in three sites, as root: make faults 
 
 fuzz: MINUTES = 10
 fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10
-	@$(PYTHON) -m tests.fuzz --minutes $(MINUTES)
+	@$(PYTHON) -m tests.consensus.fuzz --minutes $(MINUTES)
 
 search: MINUTES = 10
 search: setup ## Run the property tests on new random examples until one fails: make search MINUTES=10 [TESTS=path]

@@ -34,6 +34,7 @@ from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.messages.convert import pause_to_proto, rehearsal_to_proto, roles_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
+from services.shared.runtime.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -126,7 +127,8 @@ class HealthMonitor:
 
     def lag_history(self, cluster_id: str) -> list[pb.LagSample]:
         """Return the lag of a known cluster in each minute of the last day, oldest first."""
-        return [pb.LagSample(begin_time=begin, lag=lag) for begin, lag in self._lags[cluster_id].samples()]
+        samples = self._lags[cluster_id].samples()
+        return [pb.LagSample(begin_time=time_to_proto(begin), lag=duration_to_proto(lag)) for begin, lag in samples]
 
     def end_watches(self) -> None:
         self._watchers.end()

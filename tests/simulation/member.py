@@ -1,6 +1,6 @@
 """The consensus service of a node: the real Raft member, with its store and its connections in memory.
 
-Crashes within a write, snapshots and changes of the membership are left to `tests/raft_simulation`.
+Crashes within a write, snapshots and changes of the membership are left to `tests/consensus/raft_simulation`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from services.consensus.store_writes import StoreWrite
 from services.consensus.transport.forward import ForwardHandler, MethodTable
 from services.shared.runtime.errors import NoLeader
 from services.shared.runtime.forwarding import Forwarded
-from tests.raft_simulation.model_store import ModelStore
+from tests.consensus.raft_simulation.model_store import ModelStore
 from tests.simulation.processes import Process
 
 _SYNC_S: Final = 0.001

@@ -14,8 +14,8 @@ from primacy.consensus.v1 import raft_pb2 as pb
 from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.shared.runtime.status import parse_error
-from tests.fuzz.attacks import OVERSIZE
-from tests.fuzz.campaign import resident_kb, target_of
+from tests.consensus.fuzz.attacks import OVERSIZE
+from tests.consensus.fuzz.campaign import resident_kb, target_of
 from tests.support.consensus_group import Group, MemberProcess, consensus_group
 from tests.support.eventually import eventually
 

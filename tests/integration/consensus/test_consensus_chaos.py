@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.chaos.campaign import run_campaign
-from tests.chaos.plan import Plan
+from tests.consensus.chaos.campaign import run_campaign
+from tests.consensus.chaos.plan import Plan
 
 
 @pytest.mark.timeout(300)

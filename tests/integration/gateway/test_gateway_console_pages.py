@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from google.protobuf.duration_pb2 import Duration
 from playwright.async_api import Browser, Page, expect
 from primacy.consensus.v1 import journal_pb2
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
 from services.gateway.rpc import Method, public_methods
+from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_from_proto
 from tests.support.browser import chromium
 from tests.support.certificates import Authority, bearer_token, trust_state
@@ -157,20 +159,22 @@ async def test_timeline_shows_the_primaries_the_lag_and_the_failover(page: Page)
     fleet, now = cluster_named("shop", 2), datetime.now(UTC)
     node = ScriptedNode(fleet)
     lags = [
-        health_pb2.LagSample(begin_time=now - timedelta(minutes=age), lag=timedelta(seconds=lag_s))
+        health_pb2.LagSample(begin_time=time_to_proto(now - timedelta(minutes=age)), lag=Duration(seconds=lag_s))
         for age, lag_s in ((300, 40), (21, 0), (20, 12), (19, 3))
     ]
     node.answers["GetHealth"] = lambda _: health_pb2.GetHealthResponse(lag_history=lags)
     failover = recovery_pb2.Recovery(
-        kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, state="STATE_SUCCEEDED", successor=fleet[0].endpoint
+        kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
+        state=recovery_pb2.Recovery.STATE_SUCCEEDED,
+        successor=fleet[0].endpoint,
     )
     record = journal_pb2.RecoveryRecord(
         recovery_id="1",
         cluster_id=fleet[0].cluster_id,
         failed_instance=fleet[1].endpoint,
         data=failover.SerializeToString(),
-        register_time=now - timedelta(minutes=20),
-        close_time=now - timedelta(minutes=20),
+        register_time=time_to_proto(now - timedelta(minutes=20)),
+        close_time=time_to_proto(now - timedelta(minutes=20)),
     )
     node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[record])
     async with node.behind_gateway() as port:

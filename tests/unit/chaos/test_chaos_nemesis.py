@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.chaos.nemesis import KILLS, Fault, Mix
+from tests.consensus.chaos.nemesis import KILLS, Fault, Mix
 
 
 @pytest.mark.parametrize("seed", range(20))

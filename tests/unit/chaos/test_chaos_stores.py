@@ -14,7 +14,7 @@ from services.consensus.ports import StoredState
 from services.consensus.store.loading import StoreIdentity
 from services.consensus.store.store import StoreOptions, open_store
 from services.consensus.store_writes import StoreWrite
-from tests.chaos.stores import compare_stores, read_mark, stand_together
+from tests.consensus.chaos.stores import compare_stores, read_mark, stand_together
 from tests.support.raft import group_of
 
 LEASE = ("recovery", 2, "7b9c2a52-0000-4000-8000-000000000001", 3, 1, 1)

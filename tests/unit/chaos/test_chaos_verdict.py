@@ -10,16 +10,16 @@ import pytest
 from primacy.consensus.v1 import journal_pb2 as pb
 
 from services.consensus.core.state.journal import MAX_CLOSED
-from tests.chaos.group_client import changed_nothing
-from tests.chaos.holders import LEASE_KEY
-from tests.chaos.load import KEYS, Told
-from tests.chaos.nemesis import Fault, Schedule
-from tests.chaos.observer import Sighting, overlaps, read_sightings
-from tests.chaos.outcome import Outcome, summary
-from tests.chaos.plan import Plan
-from tests.chaos.verdict import check_history, election_times_ns, missing_writes, told_by_reads
-from tests.proof.history import UNKNOWN, Operation
-from tests.proof.models import Acquire, Granted, Read, Versioned, Write
+from tests.consensus.chaos.group_client import changed_nothing
+from tests.consensus.chaos.holders import LEASE_KEY
+from tests.consensus.chaos.load import KEYS, Told
+from tests.consensus.chaos.nemesis import Fault, Schedule
+from tests.consensus.chaos.observer import Sighting, overlaps, read_sightings
+from tests.consensus.chaos.outcome import Outcome, summary
+from tests.consensus.chaos.plan import Plan
+from tests.consensus.chaos.verdict import check_history, election_times_ns, missing_writes, told_by_reads
+from tests.consensus.proof.history import UNKNOWN, Operation
+from tests.consensus.proof.models import Acquire, Granted, Read, Versioned, Write
 
 
 def seen(member_id: int, asked: int, valid_ns: int = 100, seq: int = 1) -> Sighting:
@@ -128,7 +128,7 @@ def test_report_says_how_to_draw_the_same_faults_again() -> None:
     outcome = Outcome(Plan(7, 5, 240), violations=["wrong"], kept=Path("/tmp/kept"))
     (text,) = outcome.report
     assert text.startswith("seed=7 members=5: wrong")
-    assert "python -m tests.chaos --seed 7 --members 5 --campaign 240 --campaigns 1" in text
+    assert "python -m tests.consensus.chaos --seed 7 --members 5 --campaign 240 --campaigns 1" in text
     assert "/tmp/kept" in text
 
 

@@ -18,8 +18,8 @@ from services.consensus.core.raft.model import (
 )
 from services.consensus.core.raft.outputs import LeaderLease, Leadership, Output, PersistBatch
 from services.consensus.tracing import Trace
-from tests.proof.member_trace import Line
-from tests.proof.trace_check import check_traces, read_trace
+from tests.consensus.proof.member_trace import Line
+from tests.consensus.proof.trace_check import check_traces, read_trace
 
 GROUP = configuration_of([RaftMember(1), RaftMember(2, kind=MemberKind.LEARNER)])
 NOOP = Entry(2, 2, EntryKind.NOOP, 0, b"")

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.proof.history import UNKNOWN, History, Operation
-from tests.proof.linearizability import SearchTooLarge, check
-from tests.proof.models import (
+from tests.consensus.proof.history import UNKNOWN, History, Operation
+from tests.consensus.proof.linearizability import SearchTooLarge, check
+from tests.consensus.proof.models import (
     Acquire,
     Check,
     EpochRegister,

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.proof.member_trace import Line
-from tests.proof.trace_check import check_traces, read_trace
+from tests.consensus.proof.member_trace import Line
+from tests.consensus.proof.trace_check import check_traces, read_trace
 
 Traces = dict[int, list[Line]]
 
