@@ -217,7 +217,7 @@ class Executor(Protocol):
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
         """Keep a session open at each of these servers and close all others; changes nothing and returns at once.
 
-        `await_answer` uses such a session, if there is one, to send its query immediately.
+        `await_answer` and the steps of a failover use such a session, if there is one, and need no login.
         """
 
     async def await_answer(self, instance: Instance, token: int, lock_out: LockOut) -> Instance:

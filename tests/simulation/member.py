@@ -32,6 +32,7 @@ from services.consensus.transport.forward import ForwardHandler, MethodTable
 from services.shared.runtime.errors import NoLeader
 from services.shared.runtime.forwarding import Forwarded
 from tests.consensus.raft_simulation.model_store import ModelStore
+from tests.simulation.model.world import Link
 from tests.simulation.processes import Process
 
 _SYNC_S: Final = 0.001
@@ -125,6 +126,7 @@ class Member:
     def send(self, outgoing: Outgoing) -> None:
         if (peer := self._peer(outgoing.to)) is not None:
             delay_s = self._world.least_delay_s(self.process.host, peer.process.host)
+            delay_s += self._world.added_delays_s.get(Link.RAFT, 0)
             self._world.loop.call_later(delay_s, peer.loop.receive, outgoing.message)
 
     async def send_snapshot(self, member_id: int, mark: LogMark, data: bytes) -> bool:

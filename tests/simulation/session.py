@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Set
+from collections.abc import Awaitable, Callable, Collection, Sequence, Set
 from contextvars import ContextVar
 from dataclasses import replace
 from datetime import timedelta
 from functools import lru_cache, partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from services.discovery.core.observe import observe
 from services.recovery.core import operations as op
@@ -18,6 +18,7 @@ from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
+from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
@@ -66,7 +67,7 @@ _FIELDS: Final = (
 
 
 class ModelSession(port.Session):
-    """A session of one process. Each method takes one round trip, and blocks its thread meanwhile."""
+    """A session of one process. A method blocks its thread for a round trip if that of a real session does."""
 
     def __init__(
         self,
@@ -85,12 +86,14 @@ class ModelSession(port.Session):
         self._connect_timeout = connect_timeout
         self._link: Session | None = None
         self._waiter: asyncio.Task[object] | None = None
+        self._answers: dict[Ahead, Any] = {}
 
     # The connection.
 
     def _block_on(self, start: Callable[[], Awaitable[T]]) -> T:
         waiter = self._waiter = asyncio.current_task()
         assert waiter is not None
+        self.discard_answers()
         try:
             return block_on(self._process, start)
         except asyncio.CancelledError:
@@ -155,6 +158,35 @@ class ModelSession(port.Session):
 
         return self._reading(read, within + port.READ_TIMEOUT)
 
+    def read_ahead(self, *readings: Ahead) -> None:
+        self._answers = self._look(partial(self._answers_to, readings))
+
+    def discard_answers(self) -> None:
+        self._answers = {}
+
+    def _read(self, reading: Ahead) -> Any:
+        if reading in self._answers:
+            return self._answers.pop(reading)
+        return self._look(partial(self._answer_to, reading))
+
+    def _answers_to(self, readings: Sequence[Ahead], server: Server) -> dict[Ahead, Any]:
+        return {reading: self._answer_to(reading, server) for reading in readings}
+
+    def _answer_to(self, reading: Ahead, server: Server) -> Any:
+        match reading:
+            case Ahead.SERVER:
+                return self._observed(server)
+            case Ahead.SEMI_SYNC:
+                return self._observed(server, "semi_sync").semi_sync
+            case Ahead.REFUSING_VARIABLES:
+                return replace(server.variables)
+            case Ahead.WAITING_APPLIERS:
+                return server.channel.waits_for_rest
+            case Ahead.READ_LOCK | Ahead.TABLE_LOCKS:
+                return server.holders(Lock.GLOBAL_READ if reading is Ahead.READ_LOCK else None)
+            case _:
+                return None  # The model has nothing to show, but the round trip counts.
+
     def limit_lock_waits(self, timeout: timedelta) -> None:
         self._look(lambda _: None)
         self._session.lock_timeout_s = timeout.total_seconds()
@@ -177,19 +209,33 @@ class ModelSession(port.Session):
         bound: timedelta,
         within: timedelta,
         password: str | None = None,
+        then_read: Sequence[Ahead] = (),
     ) -> None:
         self._begin(type(operation).__name__, guard, bound)
-        link = self._session
-        statement = partial(self._apply, link, operation, RECOVERY.get())
-        self._block_on(partial(link.execute, statement, within.total_seconds()))
+        link, recovery = self._session, RECOVERY.get()
+
+        async def statement() -> dict[Ahead, Any]:
+            await self._apply(link, operation, recovery)
+            return self._answers_to(then_read, link.server)
+
+        self._answers = self._block_on(partial(link.execute, statement, within.total_seconds()))
         self.running = ""
 
-    def _send_unlocked(self, operation: op.Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+    def _send_unlocked(
+        self,
+        operation: op.Operation,
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        then_read: Sequence[Ahead],
+    ) -> bool:
+        if isinstance(operation, op.StartReplica) and op.Threads.IO in operation.threads and not self.dialect.mariadb:
+            self._read(Ahead.START_ACCOUNT)
         self._begin(type(operation).__name__, guard, bound)
         link, recovery, self._taken = self._session, RECOVERY.get(), False
         is_left = has_ended = False
 
-        async def statement() -> None:
+        async def statement() -> dict[Ahead, Any]:
             nonlocal has_ended
             link.has_executor_lock = False
             try:
@@ -199,11 +245,12 @@ class ModelSession(port.Session):
                 if is_left:
                     link.close()
             self._taken = not is_left and _try_lock(link)
+            return self._answers_to(then_read, link.server)
 
         async def send() -> bool:
             nonlocal is_left
             try:
-                await link.execute(statement, within.total_seconds(), leaves=True)
+                self._answers = await link.execute(statement, within.total_seconds(), leaves=True)
             except ServerTimeout:
                 is_left, self._link = True, link if has_ended else None
             return not is_left
@@ -251,7 +298,7 @@ class ModelSession(port.Session):
         return observe(Instance(self.key), server.release.flavor, rows.probe_rows(server, (*_RESULTS, *results)), now)
 
     def read_server(self, known: Instance) -> Instance:
-        now, seen = self._world.time_of(self._world.now_s), self._look(self._observed)
+        now, seen = self._world.time_of(self._world.now_s), self._read(Ahead.SERVER)
         reading = altered(
             known,
             **{name: getattr(seen, name) for name in _FIELDS},
@@ -263,10 +310,12 @@ class ModelSession(port.Session):
         return with_sources(reading, self.servers())
 
     def read_settings(self, instance: Instance) -> Instance:
+        if instance.channels and not self.dialect.mariadb:
+            self._read(Ahead.SETTINGS)
         return instance  # `read_server` has included them.
 
     def read_semi_sync(self, instance: Instance) -> Instance:
-        seen = self._look(lambda server: self._observed(server, "semi_sync")).semi_sync
+        seen = self._read(Ahead.SEMI_SYNC)
         is_adopted = seen.replica_status or not instance.replicating
         enabled = seen.replica_enabled and is_adopted
         return altered(instance, semi_sync=altered(seen, replica_enabled=enabled, priority=instance.semi_sync.priority))
@@ -281,7 +330,7 @@ class ModelSession(port.Session):
         return ServerDetails()
 
     def refusing_variables(self) -> list[str]:
-        variables = self._look(lambda server: replace(server.variables))
+        variables = self._read(Ahead.REFUSING_VARIABLES)
         values = {
             "read_only": variables.read_only,
             self.dialect.transaction_read_only_variable: variables.tx_read_only,
@@ -341,7 +390,7 @@ class ModelSession(port.Session):
         raise NotImplementedError("the model has no replication without GTIDs")
 
     def waiting_appliers(self) -> list[port.Applier]:
-        waits = self._look(lambda server: server.channel.waits_for_rest)
+        waits = self._read(Ahead.WAITING_APPLIERS)
         return [port.Applier(statements.APPLIER_ID, "")] if waits else []
 
     def has_threads(self, connection_ids: Collection[int]) -> bool:
@@ -368,10 +417,11 @@ class ModelSession(port.Session):
         return None
 
     def row_lockers(self) -> set[int]:
+        self._read(Ahead.ROW_LOCKERS)
         return set()
 
     def lock_holders(self, *, tables: bool = False) -> list[int]:
-        holders = self._look(lambda server: server.holders(None if tables else Lock.GLOBAL_READ))
+        holders = self._read(Ahead.TABLE_LOCKS if tables else Ahead.READ_LOCK)
         return [holder.id for holder in holders if holder is not self._link]
 
     def is_locked(self, *, tables: bool = False) -> bool:
@@ -409,6 +459,8 @@ class ModelSession(port.Session):
         return ReplicationAccount(rows.REPLICATION_USER, "secret")
 
     def stored_account(self, channel: str) -> ReplicationAccount | None:
+        if not self.dialect.mariadb:
+            self._read(Ahead.STORED_ACCOUNT)
         return None
 
     # Clones.

@@ -112,8 +112,8 @@ def _policy(scope: str, options: Iterator[str]) -> registry_pb2.Policy:
             setattr(policy, _NUMBERS[option], int(next(options)))
         elif option in _SWITCHES:
             setattr(policy, _SWITCHES[option], True)
-        elif option == "--block-period":
-            policy.block_period.FromJsonString(next(options))
+        elif option in {"--block-period", "--failure-timeout"}:
+            getattr(policy, option[2:].replace("-", "_")).FromJsonString(next(options))
     return policy
 
 

@@ -13,10 +13,10 @@ from typing import Final
 
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits
-from services.analysis.core.replica import allowed_silence, lag_of
-from services.shared.topology.channel import ThreadState
+from services.analysis.core.replica import CONNECTION_ERRORS, allowed_silence, lag_of
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.reading import FailureKind
+from services.shared.topology.reading import FailureKind, Reading
 
 _CONNECT_TIME: Final = timedelta(seconds=1)
 """How long a replica gets to reconnect. Its test starts this long before the end of the timeout and no earlier: after a
@@ -44,6 +44,19 @@ class FailureTimeout:
 NOT_WAITING: Final = FailureTimeout()
 
 
+def _is_reset_for_all(reading: Reading, channels: Sequence[tuple[Instance, ReplicationChannel]]) -> bool:
+    """Return whether a server's address ends the new connections of this node, and its replicas cannot connect.
+
+    That is how a port mapping or a load balancer refuses: it accepts a connection before it knows that no server
+    listens. A probe that has lost an old connection fails only after it has tried a new one.
+    """
+    trying = [channel for _, channel in channels if channel.io_state is not ThreadState.OFF]
+    have_failed = (
+        channel.io_state is ThreadState.CONNECTING and channel.io_errno in CONNECTION_ERRORS for channel in trying
+    )
+    return reading.failure_kind is FailureKind.LOST and bool(trying) and all(have_failed)
+
+
 def failure_timeout_of(
     server: Instance, replicas: Sequence[Instance], memory: Memory, limits: AnalysisLimits, now: datetime
 ) -> FailureTimeout:
@@ -65,7 +78,8 @@ def failure_timeout_of(
     # The leader starts the test by its own first missed probe, which may be earlier than that of this node.
     earliest_test = reading.first_missed_time + _CONNECT_TIME / 2
     attempts = (memory.reconnecting_for(replica, channel, earliest_test) for replica, channel in channels)
-    if not is_over and reading.error_number != errno.ECONNREFUSED:
+    is_refused = reading.error_number == errno.ECONNREFUSED or _is_reset_for_all(reading, channels)
+    if not is_over and not is_refused:
         waits_for = f"the failure timeout of {timeout.total_seconds():g} s"
     elif any(elapsed is not None and elapsed < _CONNECT_TIME for elapsed in attempts):
         waits_for = "the attempt of a replica to reconnect"

@@ -31,12 +31,14 @@ log = logging.getLogger(__name__)
 
 MAX_WATCHED: Final = 8
 """Maximum number of watched servers, the most recently replaced first; discovery finds the others."""
+MAX_IDLE_AT_REPLICAS: Final = 256
+"""Maximum number of idle sessions at replicas; those of primaries that do not respond come first."""
 _AGAIN_S: Final = 0.2
 """Pause between two attempts at a server that refuses connections: it may return within seconds."""
 _REST_S: Final = 1.0
 """Pause after an answer: discovery needs a moment to see that the server is back."""
 _ROUND: Final = timedelta(seconds=1)
-"""Interval at which the set of open sessions at primaries is updated."""
+"""Interval at which the set of idle sessions is updated."""
 
 
 class DeposedWatcher:
@@ -78,7 +80,7 @@ class DeposedWatcher:
         self._stand_by([instance for _, instance in absent], token)
 
     def _stand_by(self, absent: list[Instance], token: int | None) -> None:
-        """Keep sessions open at primaries, in case one hangs; those that already hang keep theirs."""
+        """Keep sessions open at primaries, in case one hangs, and at their replicas, in case one fails."""
         node_state, now = self._state, utc_now()
         changed = node_state.publications != self._publications
         if not changed and self._last_check <= now < self._last_check + _ROUND:
@@ -94,7 +96,13 @@ class DeposedWatcher:
             if self._may_change(primary.cluster_id, primary.endpoint)
         )
         present = [known[primary.endpoint] for primary in guarded if primary.endpoint in known]
-        self._node.executor.keep_sessions([*present, *absent], token)
+        replicas = (
+            replica
+            for primary in sorted(present, key=lambda primary: not primary.reading.has_failed)
+            for replica in node_state.snapshot.direct_replicas(primary.key)
+            if replica.reading.last_check_valid and self._may_change(replica.cluster_id, replica.key)
+        )
+        self._node.executor.keep_sessions([*present, *absent, *islice(replicas, MAX_IDLE_AT_REPLICAS)], token)
 
     def _absent(self) -> list[tuple[PublishedPrimary, Instance]]:
         records = sorted(

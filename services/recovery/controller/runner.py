@@ -23,6 +23,7 @@ from services.recovery.core.cluster.record import notes_of_end, notes_of_publica
 from services.recovery.core.commands import (
     Command,
     FenceCommand,
+    FreezeCommand,
     GuardResult,
     HookCommand,
     PublishResult,
@@ -55,6 +56,8 @@ _WATCH_S: Final = 0.01
 """Interval of the lease checks: a running statement is aborted this soon after the lease is lost."""
 _INTERRUPT_S: Final = 1.0
 """Interval at which a copy is interrupted until it ends: a server may not have begun it, or not answer in time."""
+_REVIEW_S: Final = 0.1
+"""Interval at which a failover checks whether it still needs the replicas that it waits for."""
 _PROGRESS_S: Final = 2.0
 """Interval at which the record shows the progress of an applier."""
 _HANDED_OVER: Final = "leadership is being handed over"
@@ -159,6 +162,8 @@ class RecoveryRunner:
         self._cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
         """Running hooks and steps that a cancellation ends."""
+        self._freezes: dict[int, asyncio.Timeout] = {}
+        """The waits for running freezes, by the number of the step."""
 
     @property
     def recovery(self) -> Recovery:
@@ -302,13 +307,21 @@ class RecoveryRunner:
 
     async def _watch_lease(self) -> None:
         """Stop everything, including running statements, as soon as the lease is lost; end copies when cancelled."""
-        interrupted_s = -_INTERRUPT_S
+        interrupted_s, reviewed_s = -_INTERRUPT_S, monotonic_s()
         while True:
             await asyncio.sleep(_WATCH_S)
             await self._require_lease()
             if self._cancelled and monotonic_s() >= interrupted_s + _INTERRUPT_S:
                 interrupted_s = monotonic_s()
                 self._interrupt_copies()
+            if self._freezes and monotonic_s() >= reviewed_s + _REVIEW_S:
+                reviewed_s = monotonic_s()
+                self._end_needless_waits()
+
+    def _end_needless_waits(self) -> None:
+        for step in self._machine.needless_waits(self._newest.snapshot(), self._now()):
+            if (wait := self._freezes.pop(step.number, None)) is not None:
+                wait.reschedule(0)
 
     async def _require_lease(self) -> None:
         """Wait until the lease is valid, because its extension may arrive late."""
@@ -333,22 +346,26 @@ class RecoveryRunner:
         raise LeaseLost(_HANDED_OVER)
 
     async def _run(self, actions: Actions, tasks: asyncio.TaskGroup) -> None:
-        """Write steps to the journal, then start their commands; or both at once if the commands change nothing."""
+        """Write steps to the journal, and start each command as soon as its intent is committed."""
         if self._guard.draining:
             await self._hand_over(actions)
-        if actions.record and not actions.together:
+        early = [command for command in actions.commands if command.step.number in actions.early]
+        later = [command for command in actions.commands if command.step.number not in actions.early]
+        self._begin(early, tasks)
+        if actions.record:
             # While no server is writable, the readings for the guards overlap with the commit.
-            enabling = (command.step for command in actions.commands if command.step.enables_writes)
+            enabling = (command.step for command in later if command.step.enables_writes)
             reading = tasks.create_task(
                 self._read([server for step in enabling for server in self._machine.to_read(step)])
             )
             await self._record(actions)
             await reading
-        for command in actions.commands:
+        self._begin(later, tasks)
+
+    def _begin(self, commands: Iterable[Command], tasks: asyncio.TaskGroup) -> None:
+        for command in commands:
             self._pending.begin(command)
             tasks.create_task(self._execute(command))
-        if actions.record and actions.together:
-            await self._record(actions)
 
     async def _execute(self, command: Command) -> None:
         """Run one command, and queue its result.
@@ -399,12 +416,27 @@ class RecoveryRunner:
             return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
         if isinstance(command, RescueCommand):
             return await rescue(command, guard, self._node.agents, self._node.executor)
+        if isinstance(command, FreezeCommand):
+            return await self._freeze(command, guard)
         result = await self._objection(step) or await self._node.executor.execute(command, guard)
         if isinstance(command, FenceCommand):
             result = await complete_fence(command, result, guard, self._node.agents)
             if command.hooks and not result.done:
                 return await fence_by_hooks(command.hooks, result, guard, self._node.side_effects.call)
         return result
+
+    async def _freeze(self, command: FreezeCommand, guard: LeaseGuard) -> StepResult:
+        """Return the result of a freeze, which needs no guard; the wait may be ended by `_end_needless_waits`."""
+        step = command.step
+        assert step.instance is not None
+        try:
+            async with asyncio.timeout(None) as self._freezes[step.number]:
+                return await self._node.executor.execute(command, guard)
+        except TimeoutError:
+            self._node.executor.release([step.instance])
+            return StepResult(step.number, StepState.UNKNOWN, error="it answers neither this step nor its probes")
+        finally:
+            self._freezes.pop(step.number, None)
 
     async def _objection(self, step: Step) -> StepResult | None:
         """Apply the guards to a step with new readings; return its result if it must not be executed."""

@@ -10,6 +10,7 @@ from services.recovery.core.hooks import HookCall
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import PromotionPosition, Recovery
 from services.recovery.core.model.step import Step, StepState
+from services.recovery.core.operations import Operations
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -89,10 +90,16 @@ class ApplierCommand(Command):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RescueCommand(Command):
-    """RESCUE: let a replica fetch what only the files of the dead primary have; `offer` is the agent's response."""
+    """RESCUE: let a replica fetch what only the files of the dead primary have.
+
+    Attributes:
+        lasting: The timeout restarts whenever the replica has received or applied a change.
+        offer: The response of the agent.
+    """
 
     primary: Instance
     timeout: timedelta
+    lasting: bool = False
     offer: LogOffer | None = None
 
 
@@ -139,6 +146,7 @@ class StepResult:
         reading: The server as it is now, if the step has read it.
         dead: The server did not respond before anything was sent to it.
         gone: Its process has ended: connections to its endpoint are refused.
+        operations: Those that were sent because the server was not as the plan assumed; None: the planned ones.
     """
 
     number: int
@@ -149,6 +157,7 @@ class StepResult:
     reading: Instance | None = None
     dead: bool = False
     gone: bool = False
+    operations: Operations | None = None
 
     @property
     def done(self) -> bool:

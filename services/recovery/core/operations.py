@@ -447,6 +447,17 @@ class ChangeSource(Operation, frozen=True):
             return self
         return altered(self, config=replace(self.config, heartbeat_period=channel.heartbeat_period))
 
+    def copying(self, like: ReplicationChannel, user: str = "") -> Self:
+        """Return the creation of a channel with the settings of another server's channel, except filters and delay.
+
+        Args:
+            like: Gives the account, TLS, compression, retries and the heartbeat period.
+            user: Another account than that of this channel; empty: the same one.
+        """
+        settings = like.settings and replace(like.settings, filters=None, user="" if user else like.settings.user)
+        config = replace(self.config, heartbeat_period=like.heartbeat_period, tls=like.tls, settings=settings)
+        return altered(self, config=replace(config, user=user or None, password=""))
+
     def via(self, endpoint: InstanceKey) -> Self:
         """Return the same operation with another endpoint of its source."""
         return altered(self, config=replace(self.config, source=endpoint))

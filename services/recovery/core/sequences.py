@@ -8,7 +8,6 @@ never had the channel gets all options, copied from another server.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
@@ -224,13 +223,13 @@ def undo_promote(instance: Instance) -> Operations:
     return (*read_only, StartReplica())
 
 
-def demote(instance: Instance, target: InstanceKey, like: ReplicationChannel, user: str = "") -> ChangeSource:
-    """Return the operations that configure a primary's channel from its target, without starting it; see `attach`.
+def demote(instance: Instance, target: InstanceKey, like: ReplicationChannel) -> ChangeSource:
+    """Return the operations that configure a primary's channel from its target, without starting it.
 
     Without GTID the start position is set later, when the target has reached the primary's final position.
     """
     position = None if like.gtid_positioning else NOT_YET_KNOWN
-    return attach(instance, target, like, user, position)[0]
+    return new_channel(instance, target, position).copying(like)
 
 
 def drop_left_over(instance: Instance) -> Operations:
@@ -280,47 +279,23 @@ def stop_and_start(instance: Instance, channel: ReplicationChannel) -> tuple[Sto
     return StopReplica(channel=name), StartReplica(channel=name)
 
 
-def attach(
-    instance: Instance,
-    source: InstanceKey,
-    like: ReplicationChannel,
-    user: str = "",
-    position: BinlogPosition | None = None,
-) -> tuple[ChangeSource, StartReplica]:
-    """Return the operations that create and start a channel on a server that has none.
+def new_channel(instance: Instance, source: InstanceKey, position: BinlogPosition | None = None) -> ChangeSource:
+    """Return the creation of a channel, without its account and its settings: see `ChangeSource.copying`.
 
     Args:
-        instance: The server, such as a former primary.
-        like: A channel of another server whose settings are copied: account, TLS, compression, retry, heartbeat
-            period. Filters and delay are not copied.
-        user: Another account than that of the channel; empty: the same one.
         position: Start position in the source's binary log; None: GTID auto-positioning.
     """
-    settings = None if like.settings is None else replace(like.settings, filters=None)
-    if settings is not None and user:
-        settings = replace(settings, user="")
-    config = ChannelConfig(
-        source,
-        position=position,
-        heartbeat_period=like.heartbeat_period,
-        tls=like.tls,
-        user=user or None,
-        password="",
-        settings=settings,
-        # The server's own transactions count as well: `slave_pos` of a former primary has none of them.
-        using_gtid="slave_pos" if instance.channels_in_use else "current_pos",
-    )
-    return ChangeSource(config), StartReplica(channel="")
+    # The server's own transactions count as well: `slave_pos` of a former primary has none of them.
+    using_gtid = "slave_pos" if instance.channels_in_use else "current_pos"
+    return ChangeSource(ChannelConfig(source, position=position, using_gtid=using_gtid))
 
 
-def attach_shown(instance: Instance, source: InstanceKey) -> Operations:
-    """Return how a plan shows the creation of a channel, with settings copied from another replica.
-
-    The account and the options are read when the step runs; see `attach`.
-    """
-    stop = (StopReplica(),) if instance.channels else ()
-    name = instance.channels[0].name if instance.channels else ""
-    return (*stop, ChangeSource(ChannelConfig(source, name)), StartReplica(channel=name))
+def attach(instance: Instance, source: InstanceKey) -> Operations:
+    """Return the operations that make a server replicate by GTID, with the channel that it has or with a new one."""
+    if not instance.channels:
+        return new_channel(instance, source), StartReplica(channel="")
+    name = instance.channels[0].name
+    return StopReplica(), ChangeSource.of(instance.channels[0], source), StartReplica(channel=name)
 
 
 def clone(donor: InstanceKey) -> Operations:

@@ -1,10 +1,10 @@
 """Runs commands on servers: the only component that changes them.
 
 Threads are in separate pools, so that a hung primary or a long clone never delays other servers. Each instance has one
-session under the fencing token of the recovery (see `session.py`), opened in advance while the registration is
-committed. A late reading is repeated by its session, and a step whose change is interrupted is repeated from its start,
-because every step checks the server first. Both follow one `RetryPolicy`, so a result is unknown only if the server has
-ended, or has not answered by the deadline of the step.
+session under the fencing token of the recovery (see `session.py`), opened in advance (see `slots.py`). A late reading
+is repeated by its session, and a step whose change is interrupted is repeated from its start, because every step checks
+the server first. Both follow one `RetryPolicy`, so a result is unknown only if the server has ended, or has not
+answered by the deadline of the step.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ from services.shared.mysql.errors import (
     AccessDenied,
     ConnectionLost,
     MysqlError,
+    PrivilegeMissing,
     ServerTimeout,
     ServerUnreachable,
     StatementFailed,
@@ -148,6 +149,11 @@ class StepExecutor:
         connection = self._settings.connection if failed.stalled else self._fence_connection
         self._fences.submit(self._open_ahead, self._slot(failed.key), failed.key, connection, token)
         for replica in replicas:
+            if (idle := self._idle.take(replica.key, token)) is not None:
+                if failed.reading.last_check_valid:  # Without an outage there is time for a login with new privileges.
+                    idle.close()
+                else:
+                    self._keep(idle)
             slot = self._slot(replica.key)
             slot.in_overflow = len(replicas) > self._settings.server_threads
             self._pool_of(replica.key).submit(self._open_ahead, slot, replica.key, self._settings.connection, token)
@@ -157,7 +163,7 @@ class StepExecutor:
         return self._overflow if slot is not None and slot.in_overflow else self._servers
 
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
-        self._idle.keep(instances, token)
+        self._idle.keep(instances, token, in_use=self._slots.keys())
 
     async def await_answer(self, instance: Instance, token: int, lock_out: LockOut) -> Instance:
         """Wait a long time for a server to respond, send the lock-out if there is one, and read the server."""
@@ -291,6 +297,7 @@ class StepExecutor:
                             break
                     finally:
                         sent, session.progress = sent or session.changed, ""
+                        session.discard_answers()
             except GivenUp as given_up:
                 return StepResult(number, StepState.FAILED, error=f"stopped waiting: {given_up}")
             except LeaseLost as lost:
@@ -490,13 +497,21 @@ def _run(work: AnyWork) -> StepResult:
             work.session.take(work.guard)
         return _STEPS[work.command.step.kind](work)
     except StepFailed as failed:
+        _require_new_privileges(work.session, failed.refusal)
         return work.failed(failed.error, failed.remaining)
     except MysqlError as error:
+        _require_new_privileges(work.session, error)
         is_own = error.endpoint == str(work.session.key)
         if is_own and isinstance(error, ServerTimeout | ConnectionLost):
             raise
         problem = describe(error) if is_own else f"{error.endpoint} could not be read: {describe(error)}"
         return StepResult(work.number, StepState.FAILED, error=problem, remaining=work.command.step.statements)
+
+
+def _require_new_privileges(session: Session, refusal: MysqlError | None) -> None:
+    """Have a step repeated on a new connection if an old one has lacked a privilege: it may have been granted since."""
+    if session.was_idle and isinstance(refusal, PrivilegeMissing):
+        raise ConnectionLost(str(session.key), refusal.number, refusal.problem)
 
 
 def _is_waited_for(command: Command) -> bool:

@@ -34,12 +34,14 @@ from services.recovery.core.operations import (
     Kill,
     KillSessions,
     Operation,
+    Operations,
+    RefuseWriteTransactions,
     SetOfflineMode,
     SetReadLock,
     SetReadOnly,
     SetSemiSync,
 )
-from services.recovery.execute.session import Session
+from services.recovery.execute.session import Ahead, Session
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -69,25 +71,51 @@ def fence(work: AnyWork) -> StepResult:
     """Make a former primary read-only, kill application sessions, and read the server."""
     if is_still_stalled(work.session, work.instance):
         return _lock_out(work)
-    # Not the operations of the step: a server may never have been read, or have restarted with other settings.
-    current = work.instance if work.session.dialect.mariadb else work.session.read_semi_sync(work.instance)
-    operations, killed = sequences.make_read_only(current), 0
-    if not work.session.dialect.mariadb and "offline_mode" in work.session.refusing_variables():
-        # An earlier fence was started but not completed.
-        operations = tuple(dict.fromkeys((*operations, AllowWriteTransactions(), SetOfflineMode(False))))
+    operations, killed = _operations(work), 0
+    amended = None if set(operations) <= set(work.command.step.operations) else operations
     try:
         for index, operation in enumerate(operations):
             with work.attempt(*operations[index:]):
                 killed += _send(work, operation)
     except StepFailed as failed:
         remaining = work.sql(*failed.remaining)
-        return FenceResult(work.number, StepState.FAILED, error=failed.error, remaining=remaining, refused=True)
+        return FenceResult(
+            work.number, StepState.FAILED, error=failed.error, remaining=remaining, operations=amended, refused=True
+        )
     state, wrote = work.read(), work.session.wrote_since_start()
     outcome, writers = f"read-only; application sessions closed: {killed}", None
     if state.flavor is Flavor.MARIADB:  # One statement killed them, and does not return their number.
         writers = work.session.unbound_accounts()
         outcome = f"{how_read_only(writers)}; application sessions were closed"
-    return FenceResult(work.number, StepState.DONE, outcome, reading=state, wrote=wrote, still_written=bool(writers))
+    return FenceResult(
+        work.number,
+        StepState.DONE,
+        outcome,
+        reading=state,
+        operations=amended,
+        wrote=wrote,
+        still_written=bool(writers),
+    )
+
+
+def _operations(work: AnyWork) -> Operations:
+    """Return the operations of a fence: those of the step, unless the server is not as they assume.
+
+    It may never have been read, have restarted with other settings, or have a disk that works again. Another plan would
+    need another journal entry, while applications write.
+    """
+    planned, assumed, found = work.command.step.operations, work.command.instance, work.instance
+    assert assumed is not None
+    is_offline = False
+    if not work.session.dialect.mariadb:
+        work.session.read_ahead(Ahead.SEMI_SYNC, Ahead.REFUSING_VARIABLES)
+        found, is_offline = work.session.read_semi_sync(found), "offline_mode" in work.session.refusing_variables()
+    waits_as_planned = bool(found.semi_sync.source_enabled) is bool(assumed.semi_sync.source_enabled)
+    if assumed.stalled or assumed.flavor is not found.flavor or not waits_as_planned:
+        planned = sequences.make_read_only(found)
+    if is_offline:  # An earlier fence was started but not completed.
+        return tuple(dict.fromkeys((*planned, AllowWriteTransactions(), SetOfflineMode(False))))
+    return planned
 
 
 def judged(work: AnyWork, fenced: FenceResult) -> FenceResult:
@@ -120,10 +148,11 @@ def _lock_out(work: AnyWork) -> FenceResult:
     """Disconnect the clients of a server that cannot commit, and keep new ones from writing."""
     session, bound = work.session, work.limits.fence_statement
     try:
-        for operation in sequences.lock_out_stalled(work.instance):
-            if not isinstance(operation, SetReadOnly):
+        for operation in work.command.step.operations:
+            if operation in (SetOfflineMode(True), RefuseWriteTransactions(), KillSessions()):
                 work.send(operation, bound)
-            elif not pending_fences(work):  # MariaDB completes it later; new writes queue behind it.
+            elif session.dialect.mariadb and type(operation) is SetReadOnly and not pending_fences(work):
+                # MariaDB completes it later; new writes queue behind it.
                 session.send_or_leave(operation, work.guard, bound, _GRACE)
         problem = _why_not_locked_out(work)
     except ConnectionLost:

@@ -23,6 +23,7 @@ from services.recovery.core.operations import (
 from services.recovery.core.positions import channel_from, kept, salvage
 from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_locks
+from services.recovery.execute.session import Ahead
 from services.recovery.execute.steps import AnyWork, StepFailed, describe, when_applied
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
@@ -33,6 +34,8 @@ from services.shared.topology.key import InstanceKey
 _EVENTS_S: Final = 0.1
 """Time for scheduled events before applications are told of the new primary; an application can have thousands."""
 _LATER_EVENTS_S: Final = 10.0
+_BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_LOCKS)
+_AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT)
 
 
 def semi_sync(work: AnyWork) -> StepResult:
@@ -52,25 +55,26 @@ def disable_wait(work: AnyWork) -> None:
 
 def promote(work: AnyWork) -> StepResult:
     """Remove replication from a server, or keep only that of its co-primary, and make it writable."""
-    step, state = work.command.step, work.read()
-    in_pair = step.source is not None
+    step = work.command.step
+    switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
+    work.session.read_ahead(Ahead.SERVER, *(() if switches else _BEFORE_WRITES))
+    state, in_pair = work.read(), step.source is not None
     settled = all(
         channel.source == step.source and channel.io_state is not ThreadState.OFF for channel in state.channels
     )
     if settled and state.read_only is False and not state.super_read_only:
-        work.send_all(step.operations_of(SetSemiSync))
+        work.send_all(switches)
         admit_writes(work)
         return _with_events(work, PromoteResult(work.number, StepState.DONE, "it was already writable"))
-    switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
     rest = _channel_operations(work, state)
     work.session.unpromoted = state.read_only is True
-    work.send_all(switches, (*writable, *rest))
+    work.send_all(switches, (*writable, *rest), then_read=_BEFORE_WRITES)
     if not in_pair and not work.session.dialect.mariadb:
         end_waiting_appliers(work)  # Everything that was completely received is applied by now.
     if locked := release_locks(work):
         raise StepFailed(f"it is still read-only: {locked}", (*writable, *rest))
     work.session.unpromoted = False
-    work.send_all(writable, rest)
+    work.send_all(writable, rest, then_read=_AFTER_WRITES)
     admit_writes(work, rest)
     began = monotonic_s()
     if state.channels and not in_pair:
@@ -184,10 +188,15 @@ def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
     state = when_applied(work, source)
     if outcome := kept(state, source):
         return work.done(outcome, remaining=salvage(state, source))
-    stop, change = sequences.detach(state, source)
+    planned, amended = work.planned(state), None
+    if not work.command.step.operations_of(ChangeSource):  # It had a backlog when the step was planned.
+        planned = sequences.detach(state, source)
+        amended = (*work.command.step.operations, *planned)
+    stop, change = planned
+    assert isinstance(change, ChangeSource)
     work.send_all((stop,), (change,))
     channel = channel_from(work.read(), source)
     if channel is not None and channel.executed_position is not None and change.needs_position:
         change = change.at(channel.executed_position)
     work.send_all((change,))
-    return work.done(f"points at //{source} instead of {source}")
+    return replace(work.done(f"points at //{source} instead of {source}"), operations=amended)

@@ -13,8 +13,11 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.operations import (
     ChangeSource,
     EndRescue,
+    Operation,
     Operations,
     ResetReplica,
+    SetSemiSync,
+    StartReplica,
 )
 from services.recovery.core.positions import channel_from
 from services.recovery.core.replicate_from import configured_delay
@@ -43,40 +46,59 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     work.send_all((EndRescue(),))  # It may have been lost during a rescue.
     disable_wait(work)
     set_replica_side(work)
+    operations = planned = tuple(
+        operation for operation in work.command.step.operations if not isinstance(operation, SetSemiSync)
+    )
     # A clone may have started the channel of its donor, with the former semi-sync setting.
     if work.command.recovery.kind is RecoveryKind.REBUILD or not any(
         channel.source == source and channel.replicating for channel in state.channels
     ):
+        operations = planned if _fits(planned, state) else sequences.attach(state, source)
+        *stop, change, start = operations
+        assert isinstance(change, ChangeSource)
         try:
-            kept_out = _repoint(work, state, source) if state.channels else _create_channel(work, state, source)
+            if state.channels:
+                work.send_all((*stop, change.keeping(state)), (start,))
+            else:
+                _create_channel(work, state, change, start)
+            kept_out = _start(work, (start,))
         except StepFailed as failed:
             if not is_damaged(failed):
                 raise
             # Not `renew_relay_log`: a clone or a damaged `master.info` may have left a channel without an account.
-            kept_out = _create_channel(work, state, source, sequences.remove_channels(state) or (ResetReplica(),))
+            reset = sequences.remove_channels(state) or (ResetReplica(),)
+            change, start = sequences.new_channel(state, source), StartReplica(channel="")
+            operations = (*reset, change, start)
+            _create_channel(work, state, change, start, reset)
+            kept_out = _start(work, (start,))
     result = await_connected(work, source, None, _start)
     if result.done and (problem := _why_not_applying(work, state, source)):
         result = work.failed(problem)
+    if operations != planned:
+        result = replace(result, operations=(*work.command.step.operations_of(SetSemiSync), *operations))
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
         return replace(result, error=f"{result.error}; if its data is the cause: `primacy rebuild {state.key}`")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
 
 
-def _repoint(work: AnyWork, state: Instance, source: InstanceKey) -> str:
-    by_gtid = replace(state, channels=tuple(replace(channel, gtid_positioning=True) for channel in state.channels))
-    stop, change, start = sequences.repoint(by_gtid, state.channels[0].source, source)
-    work.send_all((stop, change), (start,))
-    return _start(work, (start,))
+def _fits(planned: Operations, state: Instance) -> bool:
+    """Return whether a server has the channel that a plan expects; a copy replaces it by that of its donor."""
+    *stop, change, _ = planned
+    assert isinstance(change, ChangeSource)
+    if not stop or not state.channels:
+        return not stop and not state.channels
+    return change.keeping(state) == ChangeSource.of(state.channels[0], change.config.source)
 
 
-def _create_channel(work: Work[AttachCommand], state: Instance, source: InstanceKey, reset: Operations = ()) -> str:
-    like, account = channel_to_copy(work, state, source)
-    change, start = sequences.attach(state, source, like)
+def _create_channel(
+    work: Work[AttachCommand], state: Instance, change: ChangeSource, start: Operation, reset: Operations = ()
+) -> None:
+    like, account = channel_to_copy(work, state, work.command.successor)
+    change = change.copying(like)
     if delay := configured_delay(state):
         change = ChangeSource(replace(change.config, sql_delay=delay))
     work.send_all(reset, (change, start))
     work.send_all((change,), (start,), account.password)
-    return _start(work, (start,))
 
 
 def _start(work: AnyWork, start: Operations) -> str:

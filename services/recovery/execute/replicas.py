@@ -29,6 +29,7 @@ from services.recovery.execute.applier import (
     without_partial_transaction,
 )
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
+from services.recovery.execute.session import Ahead
 from services.recovery.execute.steps import (
     AnyWork,
     StepFailed,
@@ -51,11 +52,13 @@ from services.shared.topology.key import InstanceKey
 def repoint(work: Work[ApplierCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
+    switches = (Ahead.SEMI_SYNC,) if work.command.step.operations_of(SetSemiSync) else ()
+    work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS)
     state = work.session.read_settings(work.read())
     before, channel = channel_from(state, source), channel_from(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
-    set_replica_side(work)
+    set_replica_side(work, state)
     planned = tuple(
         operation
         for operation in work.command.step.operations
@@ -100,14 +103,22 @@ def _end_blockers(work: Work[ApplierCommand]) -> None:
         end_application_sessions(work)
 
 
-def set_replica_side(work: AnyWork) -> None:
-    """Send the semi-synchronous settings of a step. A server that lacks a plugin replicates without it."""
+def set_replica_side(work: AnyWork, replica: Instance | None = None) -> None:
+    """Send those semi-synchronous settings of a step that differ. A server that lacks a plugin replicates without it.
+
+    Args:
+        replica: The server as it was read just now.
+    """
+    # While it replicates, a reading shows the setting as on only if the IO thread has adopted it.
+    is_exact = replica is not None and not replica.replicating
     step = work.command.step
     for switch in step.operations_of(SetSemiSync):
-        state = work.session.read_semi_sync(work.instance).semi_sync
-        replica = None if state.replica_enabled is None else switch.replica
-        rest = step.operations[step.operations.index(switch) + 1 :]
-        work.send_all((SetSemiSync(switch.source if state.source_enabled else None, replica),), rest)
+        state = work.session.read_semi_sync(replica or work.instance).semi_sync
+        is_set = state.replica_enabled is None or (is_exact and state.replica_enabled is switch.replica)
+        needed = SetSemiSync(switch.source if state.source_enabled else None, None if is_set else switch.replica)
+        if needed != SetSemiSync():
+            rest = step.operations[step.operations.index(switch) + 1 :]
+            work.send_all((needed,), rest, then_read=(Ahead.WAITING_APPLIERS,))
 
 
 def _apply_relay_log(work: Work[ApplierCommand], state: Instance) -> None:
@@ -180,16 +191,17 @@ request after each event.
 
 def freeze(work: Work[FreezeCommand]) -> StepResult:
     """Stop a replica from receiving, and read its GTID set or position."""
-    source = work.command.source
-    elsewhere = None if work.command.current else _skipped_if_moved(work)
-    if elsewhere is not None:
-        return elsewhere
+    source, before = work.command.source, None if work.command.current else work.read()
+    if before is not None and channel_from(before, source) is None:
+        # It was re-pointed since discovery read it. Frozen, it would stay behind, because no later step includes it.
+        outcome = f"left unchanged: it now replicates from {', '.join(map(str, before.sources)) or 'no server'}"
+        return StepResult(work.number, StepState.SKIPPED, outcome, reading=before)
     if by_position(work.instance, source):
         return _freeze_by_position(work, source)
     # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
     # thread of a replica that does not replicate is stopped only when the promotion is next.
     if work.session.dialect.mariadb and work.command.recovery.successor is None:
-        state = work.read()
+        state = before or work.read()
         channel = channel_from(state, source)
         if channel and _receives(state, source) and not channel.replicating and not applied_all(state, source):
             return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
@@ -215,7 +227,7 @@ def _stopped(work: Work[FreezeCommand]) -> Instance:
     for _ in range(_STOPS):
         sender = work.session.connection_id
         with work.attempt(stop):
-            ended = work.send_or_leave(stop)
+            ended = work.send_or_leave(stop, then_read=(Ahead.SERVER,))
         state = _at_rest(work, source)
         # A statement without an answer may never have reached the server.
         if not _receives(state, source) or (not ended and any(client.id == sender for client in work.clients())):
@@ -263,20 +275,6 @@ def _without_partial_transaction(work: AnyWork, state: Instance, source: Instanc
             break
         state = work.read()
     return state
-
-
-def _skipped_if_moved(work: Work[FreezeCommand]) -> StepResult | None:
-    """Return a result with the reason and the reading if a replica must not be frozen; None: it must.
-
-    The replica may have been re-pointed since discovery last read it. Frozen, it would stay behind, because no later
-    step includes it.
-    """
-    state = work.read()
-    if channel_from(state, work.command.source) is not None:
-        return None
-    follows = ", ".join(map(str, state.sources)) or "no server"
-    outcome = f"left unchanged: it now replicates from {follows}"
-    return StepResult(work.number, StepState.SKIPPED, outcome, reading=state)
 
 
 def reconnect(work: AnyWork) -> StepResult:

@@ -49,6 +49,7 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
             return work.failed("it has applied further transactions meanwhile", reading=state)
         work.send_all((altered(start, port=offer.port),), password=offer.password)
     progress = ProgressDeadline(math.inf, monotonic_s(), lasting=True)
+    deadline = ProgressDeadline(command.timeout.total_seconds(), monotonic_s(), lasting=True)
     while True:
         work.guard.wait_on()
         work.session.wait_for_gtids(str(target), _WAIT_SLICE)
@@ -58,12 +59,15 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
             count, elapsed_s = missing(target, before).count(), monotonic_s() - began_s
             return work.done(f"applied {count} transactions in {elapsed_s:.3f} s: {abbreviated(offer.gtid_set)}", state)
         work.session.progress = f"still to apply: {abbreviated(str(left))}"
-        progress.note(state.executed_gtid_set, monotonic_s(), busy=bool(work.session.applier_activity()))
+        is_busy = bool(work.session.applier_activity())
+        progress.note(state.executed_gtid_set, monotonic_s(), busy=is_busy)
+        if command.lasting:  # The transfer of one large transaction may take longer than the timeout.
+            deadline.note((state.executed_gtid_set, channel and channel.read_position), monotonic_s(), busy=is_busy)
         if progress.stalls(monotonic_s()):  # As in a drain: a report may hold a lock that the applier needs.
             with suppress(HoldOver):
                 end_application_sessions(work)
         problem = _why_stuck(channel, left)
-        is_over = monotonic_s() >= retry.end_s
+        is_over = not deadline.left_s(monotonic_s()) if command.lasting else monotonic_s() >= retry.end_s
         if problem and not is_over and _has_lost_agent(channel, start):
             with suppress(HoldOver):  # Safe on MariaDB too: the agent sends its transactions only once.
                 work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL), StartReplica(Threads.IO, RESCUE_CHANNEL)))

@@ -7,12 +7,16 @@ account count: any client may show a token or take the lock. A hostile server ca
 that is extended after that remains valid. All of this runs in a thread; nothing blocks between the check of the lease
 and the statement.
 
+Between distant sites, round trips are most of an outage. So readings can be sent in advance, together with each other
+or behind a change: see `Ahead`. A change is never sent before the answer to an earlier one that it depends on.
+
 `mysql/` implements the abstract methods with SQL, and the simulator on its model of a server. Each raises `MysqlError`
 if the server refuses, or does not respond in time.
 """
 
 from __future__ import annotations
 
+import enum
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence, Set
@@ -52,6 +56,24 @@ _LOCK_TIMEOUT: Final = timedelta(seconds=6)
 NO_SUCH_SESSION: Final = 1094
 _MAY_NOT_KILL: Final = 1095
 """MySQL: only an account with `SYSTEM_USER` can kill the sessions of one that has it, such as root."""
+
+
+class Ahead(enum.Enum):
+    """A reading that can be sent in advance; the value names the method that then needs no round trip.
+
+    The answer, also a refusal, serves one call. The next round trip discards it, so it is never older than a change.
+    """
+
+    SERVER = "read_server"
+    SETTINGS = "read_settings"
+    SEMI_SYNC = "read_semi_sync"
+    REFUSING_VARIABLES = "refusing_variables"
+    WAITING_APPLIERS = "waiting_appliers"
+    ROW_LOCKERS = "row_lockers"
+    READ_LOCK = "is_locked, lock_holders"
+    TABLE_LOCKS = "is_locked, lock_holders with tables"
+    STORED_ACCOUNT = "stored_account of the default channel"
+    START_ACCOUNT = "send of StartReplica"
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +162,8 @@ class Session(ABC):
         """What a long wait has observed last, in one sentence."""
         self.running = ""
         """The changing statement without an answer yet; empty if there is none."""
+        self.was_idle = False
+        """It was opened long before its recovery. A session does not get global privileges that are granted later."""
         self._dialect: Dialect | None = None
         self.connection_id = 0
         """The connection ID of this session; 0 until it is open."""
@@ -157,6 +181,8 @@ class Session(ABC):
 
     def _connect(self, within: timedelta) -> None:
         self._taken = self._taken and not self.connection_id  # The lock ends with its connection.
+        self.was_idle = False
+        self.discard_answers()
         self.connection_id, self._dialect = self._open(within)
 
     def _require_not_aborted(self) -> None:
@@ -216,6 +242,7 @@ class Session(ABC):
         bound: timedelta,
         within: timedelta | None = None,
         password: str | None = None,
+        then_read: Sequence[Ahead] = (),
     ) -> None:
         """Send an operation, if the lease allows it.
 
@@ -223,15 +250,23 @@ class Session(ABC):
             bound: Longest time for each of its statements.
             within: Longest wait for the answer, if it may take longer than the bound.
             password: Replaces the mask in its statements; it is never logged or reported.
+            then_read: Readings that follow it in the same round trip.
 
         Raises:
             LeaseLost: Not allowed; nothing was sent.
             MysqlError: Refused, or no answer in time.
         """
         self.take(guard)
-        self._send(operation, guard, bound, within or bound, password)
+        self._send(operation, guard, bound, within or bound, password, then_read)
 
-    def send_or_leave(self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+    def send_or_leave(
+        self,
+        operation: Operation,
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        then_read: Sequence[Ahead] = (),
+    ) -> bool:
         """Send an operation that the server completes even if the caller stops waiting; return whether it has ended.
 
         If it has not, the session uses a new connection, which takes the lock. So the lock is released meanwhile.
@@ -240,7 +275,7 @@ class Session(ABC):
             LeaseLost, MysqlError: As `send`, or the server does not respond on a new connection.
         """
         self.take(guard)
-        if self._send_unlocked(operation, guard, bound, within):
+        if self._send_unlocked(operation, guard, bound, within, then_read):
             return True
         self.running = ""
         self.open()
@@ -390,12 +425,20 @@ class Session(ABC):
 
     @abstractmethod
     def _send(
-        self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta, password: str | None = None
+        self,
+        operation: Operation,
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        password: str | None = None,
+        then_read: Sequence[Ahead] = (),
     ) -> None:
-        """Send the statements of an operation, each right after `_begin`."""
+        """Send the statements of an operation, each round trip right after `_begin`."""
 
     @abstractmethod
-    def _send_unlocked(self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+    def _send_unlocked(
+        self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta, then_read: Sequence[Ahead]
+    ) -> bool:
         """Release the lock, send an operation, and try the lock again; return False if it has not ended in time."""
 
     @abstractmethod
@@ -425,6 +468,16 @@ class Session(ABC):
     @abstractmethod
     def limit_lock_waits(self, timeout: timedelta) -> None:
         """Set how long the statements of this session wait for a lock, in whole seconds."""
+
+    # Readings in advance.
+
+    @abstractmethod
+    def read_ahead(self, *readings: Ahead) -> None:
+        """Send readings in one round trip."""
+
+    @abstractmethod
+    def discard_answers(self) -> None:
+        """Discard the answers to readings in advance that were not used."""
 
     # The state of the server.
 

@@ -1,13 +1,15 @@
-"""The sessions that an executor keeps: one per server of a recovery, and idle ones at primaries.
+"""The sessions that an executor keeps: one per server of a recovery, and idle ones at primaries and their replicas.
 
-Idle sessions stay open for the moment when a hung primary continues. Such a server accepts new connections in their
-order of arrival, after all waiting clients. On a busy server this takes a tenth of a second, in which connected
+A login takes about six round trips, so a failover uses the idle sessions at the replicas.
+
+Those at primaries stay open for the moment when a hung primary continues. Such a server accepts new connections in
+their order of arrival, after all waiting clients. On a busy server this takes a tenth of a second, in which connected
 applications can write. An existing session is answered at once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.execute.adapter import Threads
@@ -69,14 +71,19 @@ class IdleSessions:
         self._opening: set[InstanceKey] = set()
         self._stopped = False
 
-    def keep(self, instances: Sequence[Instance], token: int) -> None:
-        """Keep a session at each of these servers, if they respond, and close all others."""
+    def keep(self, instances: Sequence[Instance], token: int, in_use: Collection[InstanceKey] = ()) -> None:
+        """Keep a session at each of these servers, if they respond, and close all others.
+
+        Args:
+            in_use: Servers at which none is opened now: a recovery would take it for that of another executor.
+        """
         wanted = {server.key for server in instances}
         for key, session in list(self._sessions.items()):  # The threads add others at the same time.
             if key not in wanted or not _is_good(session, token):
                 self._sessions.pop(key).close()
         for server in instances:
-            if server.reading.last_check_valid and server.key not in self._sessions and server.key not in self._opening:
+            has_session = server.key in self._sessions or server.key in self._opening or server.key in in_use
+            if server.reading.last_check_valid and not has_session:
                 self._opening.add(server.key)
                 self._pool.submit(self._open, server.key, token)
 
@@ -101,6 +108,7 @@ class IdleSessions:
         except MysqlError:
             pass  # It is retried; discovery reports the error.
         else:
+            session.was_idle = True
             self._sessions[key] = session
             if self._stopped and self._sessions.pop(key, None) is not None:
                 session.close()

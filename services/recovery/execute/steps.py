@@ -49,18 +49,19 @@ from services.recovery.core.positions import applied_all, channel_from, executed
 from services.recovery.core.replicate_from import UNKNOWN_HOST, endpoint_for
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.adapter import Adapter
-from services.recovery.execute.session import Client, Session
+from services.recovery.execute.session import Ahead, Client, Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.waiting import ProgressDeadline, RetryPolicy, polls
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, is_abbreviated, parse_gtid_set
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
+_RECENT: Final = timedelta(milliseconds=100)
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
 
@@ -156,18 +157,26 @@ class Work(Generic[CommandT_co]):
     def sql(self, *operations: Operation) -> tuple[str, ...]:
         return sql_of(operations, self.session.dialect)
 
-    def send(self, operation: Operation, bound: timedelta | None = None, password: str | None = None) -> None:
+    def send(
+        self,
+        operation: Operation,
+        bound: timedelta | None = None,
+        password: str | None = None,
+        then_read: Sequence[Ahead] = (),
+    ) -> None:
         """Send one operation under the lease.
 
         Args:
             bound: Longest time for each of its statements.
             password: Replaces the mask in its statements.
+            then_read: Readings that the caller needs next.
 
         Raises:
             LeaseLost, MysqlError: See `Session.send`.
         """
         if isinstance(operation, ChangeSource):
             operation = operation.via(self.endpoint_of(operation.config.source))
+            then_read = (*then_read, Ahead.START_ACCOUNT)
         if isinstance(operation, SetReadLock):
             self.session.has_state = True
         match operation:
@@ -180,31 +189,34 @@ class Work(Generic[CommandT_co]):
                     self.send(StopReplica(channel=RESCUE_CHANNEL))
                     self.send(ResetReplica(RESCUE_CHANNEL))
             case StopReplica() | StartReplica():
-                if not self.send_or_leave(operation, self.limits.stopping):
+                if not self.send_or_leave(operation, self.limits.stopping, then_read):
                     raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
             case SetSemiSync(source=True, waits_without_replicas=True):
-                self.session.send(operation, self.guard, self.limits.semi_sync)
+                self.session.send(operation, self.guard, self.limits.semi_sync, then_read=(Ahead.SEMI_SYNC, *then_read))
                 # After a fallback, no commit waits until a replica has caught up, or the source side is enabled anew.
                 if self.session.read_semi_sync(self.instance).semi_sync.source_status is False:
                     self.send(SetSemiSync(source=False))
                     self.send(SetSemiSync(source=True))
             case SetSemiSync() | PersistOptions():
-                self.session.send(operation, self.guard, bound or self.limits.semi_sync)
+                self.session.send(operation, self.guard, bound or self.limits.semi_sync, then_read=then_read)
             case _:
                 bound = bound or self.limits.statement
                 if operation.enables_writes or isinstance(operation, StartRescue):
                     self.admit(bound)
-                self.session.send(operation, self.guard, bound, password=password)
+                self.session.send(operation, self.guard, bound, password=password, then_read=then_read)
 
     def endpoint_of(self, source: InstanceKey) -> InstanceKey:
         """Return the endpoint at which this server is to connect to another one."""
         return endpoint_for(self.instance, source, self.session.servers())
 
-    def send_or_leave(self, operation: Operation, within: timedelta | None = None) -> bool:
+    def send_or_leave(
+        self, operation: Operation, within: timedelta | None = None, then_read: Sequence[Ahead] = ()
+    ) -> bool:
         """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
         if isinstance(operation, StartReplica) and Threads.SQL in operation.threads:
             self.admit(self.limits.stopping)
-        return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within or self.limits.stop)
+        within = within or self.limits.stop
+        return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within, then_read)
 
     def admit(self, bound: timedelta) -> None:
         """Send `AdmitWrites` to a MariaDB server."""
@@ -234,9 +246,17 @@ class Work(Generic[CommandT_co]):
         return StepResult(self.number, StepState.SKIPPED, failed.refusal.problem)
 
     def send_all(
-        self, operations: Sequence[Operation], then: Iterable[Operation] = (), password: str | None = None
+        self,
+        operations: Sequence[Operation],
+        then: Iterable[Operation] = (),
+        password: str | None = None,
+        then_read: Sequence[Ahead] = (),
     ) -> None:
-        """Send operations in order; `then`: those that the caller sends afterwards.
+        """Send operations in order.
+
+        Args:
+            then: Those that the caller sends afterwards.
+            then_read: Readings that the caller needs after the last one.
 
         Raises:
             StepFailed: One was refused.
@@ -244,7 +264,7 @@ class Work(Generic[CommandT_co]):
         """
         for index, operation in enumerate(operations):
             with self.attempt(*operations[index:], *then):
-                self.send(operation, password=password)
+                self.send(operation, password=password, then_read=then_read if index == len(operations) - 1 else ())
 
     @contextmanager
     def attempt(self, operation: Operation, *then: Operation) -> Iterator[None]:
@@ -332,7 +352,7 @@ def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> St
 
 def drain(work: Work[ApplierCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, and watch its progress."""
-    state = work.read()
+    state = work.instance if _is_drained(work) else work.read()
     source, has, applied = work.command.source, received(state, work.command.source), executed(state)
     if has is None or applied is None:
         return work.failed("its position could not be read")
@@ -349,6 +369,15 @@ def drain(work: Work[ApplierCommand]) -> StepResult:
         return ApplierWatch(work).failed("both replication threads are stopped, and a start deletes the relay log")
     work.send_all(work.command.step.operations)
     return _await_applied(work, state, target, source)
+
+
+def _is_drained(work: Work[ApplierCommand]) -> bool:
+    """Return whether a reading that was made a moment ago shows a frozen replica without a backlog."""
+    replica, source = work.instance, work.command.source
+    channel, seen_time = channel_from(replica, source), replica.reading.last_seen_time
+    is_recent = seen_time is not None and timedelta() <= utc_now() - seen_time < _RECENT
+    is_frozen = channel is not None and channel.io_state is ThreadState.OFF
+    return is_recent and is_frozen and bool(applied_all(replica, source)) and not work.session.has_ended
 
 
 def catch_up(work: Work[ApplierCommand]) -> StepResult:
@@ -376,6 +405,8 @@ def retry_policy(command: Command, guard: LeaseGuard, limits: StepLimits) -> Ret
     match command:
         case _ if step.kind is StepKind.FENCE:  # The failure timeout was its wait. It is repeated as a new step.
             return None
+        case RescueCommand(timeout=timeout, lasting=True):
+            return RetryPolicy(timeout, check=guard.wait_on)
         case RescueCommand(timeout=timeout):
             return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
         case ApplierCommand(keeps_up=False) if step.kind is StepKind.CATCH_UP and step.source == command.source:

@@ -381,9 +381,10 @@ def demote(work: AnyWork) -> StepResult:
         if like is None or account is None:
             outcome = f"no channel or replication account to copy is known: it has no channel from {successor}"
         else:
-            work.send_all(sequences.drop_left_over(state))
-            change = sequences.demote(state, successor, like, account.user)
-            work.send(change, password=account.password)
+            *removal, change = work.command.step.operations
+            assert isinstance(change, ChangeSource)
+            work.send_all(removal if state.channels else (), (change,))
+            work.send(change.copying(like, account.user), password=account.password)
     return work.done(outcome)
 
 

@@ -70,6 +70,21 @@ _CLIENT_FAILURES: Final = (pymysql.MySQLError, OSError, ValueError, RuntimeError
 """Exceptions of PyMySQL; the last four occur when the server does not speak the MySQL protocol."""
 
 
+Answer = Sequence[Row] | MysqlError
+"""The rows of a statement, or its error."""
+
+
+def rows_of(answers: Sequence[Answer]) -> list[Sequence[Row]]:
+    """Return the rows of each answer, or raise the first error, with the rows before it in `completed`."""
+    results: list[Sequence[Row]] = []
+    for answer in answers:
+        if isinstance(answer, MysqlError):
+            answer.completed = results
+            raise answer from None
+        results.append(answer)
+    return results
+
+
 class AnswerPending(Exception):
     """The response is not complete yet, and the caller did not want to wait."""
 
@@ -287,9 +302,17 @@ class MysqlConnection:
             The same errors as `query`, for the first statement that fails; the rows of the earlier ones are in the
                 error's `completed`.
         """
+        return rows_of(self.answer_each(*statements))
+
+    def answer_each(self, *statements: str) -> list[Answer]:
+        """Run statements as `query_each` does; return the answers, up to an error that closes the connection.
+
+        Raises:
+            MysqlError: They could not be sent.
+        """
         if self._link is None:
             raise ConnectionLost(str(self.key), 2006, "the connection is closed")
-        answers: list[Sequence[Row] | MysqlError] = []
+        answers: list[Answer] = []
         try:
             self._link.send_commands(b"".join(map(_command, statements)))
             for _ in statements:
@@ -306,13 +329,7 @@ class MysqlConnection:
         except _CLIENT_FAILURES as error:
             self.close()
             raise self._translated(error) from None
-        results: list[Sequence[Row]] = []
-        for answer in answers:
-            if isinstance(answer, MysqlError):
-                answer.completed = results
-                raise answer from None
-            results.append(answer)
-        return results
+        return answers
 
     def binary_log(self, file: str) -> Iterator[bytes]:
         """Yield the events from the start of a file to the end of the binary log, then close; errors as in `query`."""

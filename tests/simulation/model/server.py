@@ -95,6 +95,7 @@ class Server:
         has_filter: Its option file has `replicate_ignore_db = reports`.
         has_lost_data: A fault has taken transactions from it.
         stalled: Why its disk completes no write; None = it does.
+        is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
         gate_until_s: Until then its agent refuses all new connections except those of primacy.
         lock_keeper: The session of `KeepReadLock`.
         refused_s: When that session last killed a writer.
@@ -119,6 +120,7 @@ class Server:
     has_filter: bool = False
     running: bool = False
     hung: bool = False
+    is_behind_forwarder: bool = False
     is_shutting_down: bool = False
     has_lost_data: bool = False
     stalled: WaitCause | None = None

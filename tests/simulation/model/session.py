@@ -183,6 +183,8 @@ async def connect(world: World, client: str, endpoint: InstanceKey, account: Acc
     server = world.server_at(endpoint) if await world.until(is_answered, timeout_s) else None
     if server is None:
         raise ServerTimeout(str(endpoint), 0, "no connection in time")
+    if not is_admitted(server) and server.is_behind_forwarder:
+        raise ConnectionLost(str(endpoint), _LOST, "the connection ended in the handshake")
     if not is_admitted(server):
         raise ServerUnreachable(str(endpoint), errno.ECONNREFUSED, "Connection refused")
     if server.variables.offline_mode and account in UNPRIVILEGED:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import enum
 import random
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
@@ -24,6 +25,22 @@ _EPOCH: Final = datetime(2026, 1, 1, tzinfo=UTC)
 _LAN_S: Final = 0.0002
 
 
+class Link(enum.Enum):
+    """What the packets between two hosts carry."""
+
+    SERVERS = "to servers"
+    NODES = "between nodes"
+    RAFT = "Raft"
+    REPLICATION = "replication"
+
+
+_LINKS: Final[dict[tuple[str, ...], Link]] = {
+    ("node", "server"): Link.SERVERS,
+    ("node", "node"): Link.NODES,
+    ("server", "server"): Link.REPLICATION,
+}
+
+
 class World:
     """Hosts and their links. Create it in a `VirtualLoop`.
 
@@ -31,6 +48,7 @@ class World:
         sites: The site of each host; a host that is not listed does not exist.
         timeline: What has happened, as seconds since the start and a sentence.
         crashes: Exceptions that have ended a task.
+        added_delays_s: Further time of each packet on a kind of link, whatever the sites of its hosts.
     """
 
     def __init__(self, seed: int, wan_delay_s: float = 0.0) -> None:
@@ -40,6 +58,7 @@ class World:
         self.servers: list[Server] = []
         self.timeline: list[tuple[float, str]] = []
         self.crashes: list[BaseException] = []
+        self.added_delays_s: dict[Link, float] = {}
         self.loop = cast(VirtualLoop, asyncio.get_running_loop())
         self._wan_delay_s = wan_delay_s
         self._cuts: Counter[str | tuple[str, str]] = Counter()
@@ -115,7 +134,17 @@ class World:
 
     def delay_s(self, host: str, peer: str) -> float:
         """Return the time of one packet, which varies by a fifth."""
-        return self.least_delay_s(host, peer) * (1 + 0.2 * self.chance.random())
+        delay_s = self.least_delay_s(host, peer) * (1 + 0.2 * self.chance.random())
+        if (
+            self.added_delays_s
+            and host != peer
+            and (link := _LINKS.get(tuple(sorted(map(self._kind_of, (host, peer))))))
+        ):
+            delay_s += self.added_delays_s.get(link, 0)
+        return delay_s
+
+    def _kind_of(self, host: str) -> str:
+        return "server" if any(server.host == host for server in self.servers) else host.partition(".")[0]
 
     def least_delay_s(self, host: str, peer: str) -> float:
         return _LAN_S + (0 if self.sites.get(host) == self.sites.get(peer) else self._wan_delay_s)

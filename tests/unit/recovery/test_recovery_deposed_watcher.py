@@ -146,11 +146,11 @@ async def test_hung_primary_that_is_heard_late_is_left_alone_if_it_was_promoted_
         assert node.executor.commands[before:] == []
 
 
-async def test_sessions_stand_open_at_primaries_that_may_be_changed_and_nowhere_without_the_lease() -> None:
+async def test_sessions_stand_open_at_servers_that_may_be_changed_and_nowhere_without_the_lease() -> None:
     fleet = FakeFleet(primary(), replica("a"))
     async with running(Node(fleet)) as node:
         node.publish(entry(fleet.servers[P]))
-        await eventually(lambda: node.executor.standing_by == ["p"], within=5)
+        await eventually(lambda: node.executor.standing_by == ["p", "a"], within=5)
         node.lease.lose()
         node.app.consider()
         await eventually(lambda: node.executor.standing_by == [], within=5)

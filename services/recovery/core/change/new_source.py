@@ -27,6 +27,7 @@ from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftO
 from services.recovery.core.model.step import Step
 from services.recovery.core.operations import (
     ChangeSource,
+    StartReplica,
     StopReplica,
     WaitForReplication,
     WaitForTransactions,
@@ -252,7 +253,7 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
             f"no replication account is known for {primary.key}; set mysql.replication_user and "
             "its password file, or a query, or grant primacy's account SELECT on mysql.slave_master_info",
         )
-    attach = sequences.attach(primary, replica.key, channel, user)
+    attach = sequences.new_channel(primary, replica.key).copying(channel, user), StartReplica(channel="")
     try:
         sql_of(attach, dialect_of(primary))
     except ValueError as error:

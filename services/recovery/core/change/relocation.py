@@ -1,5 +1,7 @@
 """Moves one replica to another source: the requirements, and the steps. Pure.
 
+The requirements are the same for a requested move and for the orphans of a dead source (`procedures/relocate.py`).
+
 With GTID any source is possible. The replica is checked for errant transactions first: after the re-point they could
 spread. Its relay log must not have the only copy of a transaction, because a change of source deletes it.
 
@@ -17,7 +19,7 @@ from __future__ import annotations
 
 from services.recovery.core.change.change_context import ChangeContext
 from services.recovery.core.change.channel_steps import change_step, check_settings, pointed, started, stopped
-from services.recovery.core.model.change import ChangeRefusal, Refused
+from services.recovery.core.model.change import ChangeKind, ChangeRefusal, ChangeRequest, Refused
 from services.recovery.core.model.step import Step
 from services.recovery.core.operations import (
     ChangeSource,
@@ -28,17 +30,20 @@ from services.recovery.core.operations import (
     WaitForTransactions,
 )
 from services.recovery.core.positions import (
+    channel_from,
     executed,
     from_other_sources,
+    held,
     missing,
     purged,
     received,
     union,
+    without,
 )
 from services.recovery.core.replicate_from import why_not_replicate_from
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.situation import instance_of
-from services.shared.mysql.gtid import GtidSet
+from services.recovery.core.situation import Situation, instance_of
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -141,6 +146,21 @@ def move_steps(context: ChangeContext, replica: Instance, target: Instance, *, a
     return repoint_steps(replica, channel, target)
 
 
+def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Instance) -> str:
+    """Return why a replica of the failed server cannot be re-pointed to another source at once; empty if it can."""
+    request = ChangeRequest(ChangeKind.RELOCATE, orphan.key, target.key)
+    context = ChangeContext(situation.snapshot, request, policy=situation.policy)
+    channel = channel_from(orphan, situation.failed)
+    assert channel is not None
+    try:
+        check_place(context, orphan, target)
+        _check_positioning(orphan, target, channel)
+        check_sets(context, orphan, target, situation.failed, is_orphan=True)
+    except Refused as refused:
+        return refused.reason
+    return ""
+
+
 def check_place(context: ChangeContext, replica: Instance, target: Instance) -> None:
     """Check that an instance may replicate from another, regardless of its transactions."""
     if replica.key == target.key:
@@ -180,17 +200,21 @@ def _check_group(replica: Instance, target: Instance) -> None:
 
 def check_gtid(context: ChangeContext, replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
     """Check that a channel can continue at another source: by GTID, without a gap or errant transactions."""
+    _check_positioning(replica, target, channel)
+    check_gtid_mode(target)
+    check_settings(replica, channel)
+    check_sets(context, replica, target, channel.source)
+
+
+def _check_positioning(replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
     if not channel.gtid_positioning:
         raise Refused(
             ChangeRefusal.NO_GTID,
-            f"{replica.key} uses file and offset, which are not valid on {target.key}; "
+            f"{replica.key} uses file and offset, which are not valid on {target.key} without GTID; "
             "switch it to GTID first (`primacy replication gtid HOST:PORT on`)",
         )
     if replica.flavor is not target.flavor:
         raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {replica.key} and {target.key} are of different flavors")
-    check_gtid_mode(target)
-    check_settings(replica, channel)
-    check_sets(context, replica, target, channel.source)
 
 
 def check_gtid_mode(instance: Instance) -> None:
@@ -199,13 +223,25 @@ def check_gtid_mode(instance: Instance) -> None:
         raise Refused(ChangeRefusal.NO_GTID, f"gtid_mode of {instance.key} is {mode}, not ON")
 
 
-def check_sets(context: ChangeContext, replica: Instance, target: Instance, source: InstanceKey | None = None) -> None:
+def check_sets(
+    context: ChangeContext,
+    replica: Instance,
+    target: Instance,
+    source: InstanceKey | None = None,
+    *,
+    is_orphan: bool = False,
+) -> None:
     """Check that an instance has no errant transactions, and lacks none that its new source has purged.
 
     Args:
         source: Its current source; None: it has none. Transactions from its other sources do not count.
+        is_orphan: That source is dead. Its relay log then counts, since no server may send it again. Transactions that
+            were errant there do not: the replica would otherwise have no source at all.
     """
-    has, gone, will_have = executed(replica), purged(target), _will_have(context, target)
+    has = received(replica, source) if is_orphan and source is not None else executed(replica)
+    # MariaDB refuses a replica that is ahead of it, and only a requested move waits for the new source.
+    may_lag = not is_orphan or target.flavor is Flavor.MYSQL
+    gone, will_have = purged(target), _will_have(context, target, may_lag=may_lag)
     if has is None or gone is None or will_have is None:
         unknown = replica.key if has is None else target.key
         raise Refused(
@@ -220,23 +256,36 @@ def check_sets(context: ChangeContext, replica: Instance, target: Instance, sour
     alone = missing(has, will_have)
     if alone and source is not None:
         above = context.snapshot.instances.get(source)
-        foreign = from_other_sources(replica, source, (will_have, None if above is None else executed(above)))
-        alone = alone if foreign is None else missing(alone, foreign)
+        known = will_have, None if above is None else executed(above)
+        alone = without(alone, from_other_sources(replica, source, known))
+        if (
+            is_orphan
+            and (replicated := held(replica, Instance(source, flavor=replica.flavor), (), known).replicated) is not None
+        ):
+            alone = missing(replicated, will_have)
     if alone:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{replica.key} has {alone}, which neither {target.key} nor any server above it has; "
             f"`primacy rebuild {replica.key}` exports them and replaces its data",
         )
+    parted = (
+        has.parted_domains(will_have)
+        if isinstance(has, MariadbGtidSet) and isinstance(will_have, MariadbGtidSet)
+        else ()
+    )
+    if parted:
+        problem = f"the history of {replica.key} has diverged from that of {target.key} in domain {min(parted)}"
+        raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}: `primacy rebuild {replica.key}`")
 
 
-def _will_have(context: ChangeContext, target: Instance) -> GtidSet | None:
-    """Return the transactions that a server has, or will receive from its reachable sources."""
+def _will_have(context: ChangeContext, target: Instance, *, may_lag: bool) -> GtidSet | None:
+    """Return the transactions that a server has received; if it may lag, also those of the servers above it."""
     everything = executed(target)
     for source in target.sources:
         relayed = received(target, source)
         everything = union(everything, relayed) if everything is not None and relayed is not None else everything
-    for key in context.above(target.key):
+    for key in context.above(target.key) if may_lag else ():
         upstream = context.snapshot.instances.get(key)
         has = executed(upstream) if upstream is not None else None
         if everything is not None and type(has) is type(everything):

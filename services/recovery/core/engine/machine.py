@@ -52,7 +52,7 @@ from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.operations import StopReplica
+from services.recovery.core.operations import StopReplica, dialect_of
 from services.recovery.core.policy import DEFAULT_POLICY, PlanningPolicy
 from services.recovery.core.procedures.changes import change_topology
 from services.recovery.core.procedures.failover import failover
@@ -169,13 +169,14 @@ class Actions:
 
     Attributes:
         record: Steps to write to the journal, in one entry.
-        together: The commands change no server, so they need not wait for the journal entry.
+        early: Numbers of the commands that need not wait for that entry: they change no server, or an earlier entry
+            has their intent.
         close: The recovery has ended: close its record after everything else.
     """
 
     record: tuple[Step, ...] = ()
     commands: tuple[Command, ...] = ()
-    together: bool = False
+    early: frozenset[int] = frozenset()
     close: bool = False
 
 
@@ -211,6 +212,7 @@ class RecoveryMachine:
         self._started: list[Command] = []
         self._awaited: list[Step] | None = None
         """The steps that the procedure has yielded; None: it has not begun."""
+        self._can_do_without: Callable[[], bool] | None = None
         self._results: dict[int, StepResult] = {}
         self._written = recovery
         self._late_fences: dict[InstanceKey, datetime] = {}
@@ -259,6 +261,18 @@ class RecoveryMachine:
         self.run.learn(step, result)
         self._correct_loss(step)
         return self._advance() if self._running.keys() <= self._background else None
+
+    def needless_waits(self, snapshot: TopologySnapshot, now: datetime) -> list[Step]:
+        """Return the running steps if all are freezes of replicas that have failed, and the procedure needs none.
+
+        Such a replica is treated like one that has failed a moment earlier, and was not frozen at all.
+        """
+        steps = [command.step for number, command in self._running.items() if number not in self._background]
+        if self._can_do_without is None or not steps or any(step.kind is not StepKind.FREEZE for step in steps):
+            return []
+        self.observe((), snapshot, now)
+        have_failed = all(step.instance and self.run.server(step.instance).reading.has_failed for step in steps)
+        return steps if have_failed and self._can_do_without() else []
 
     def progressed(self, progress_of: Callable[[InstanceKey], str]) -> Actions | None:
         """Return the journal entry that shows the progress of long steps; None if there is nothing to show."""
@@ -386,30 +400,28 @@ class RecoveryMachine:
             batch = Together([])
 
         announced = run.take_announced(batch.steps)
-        self._awaited = [announced or self._intent(step) for step in batch.steps]
-        if batch.then is not None:
-            run.announced = self._intent(batch.then)
+        self._awaited = announced or [self._intent(step) for step in batch.steps]
+        run.announced, self._can_do_without = [self._intent(step) for step in batch.then], batch.can_do_without
         for step in self._awaited:
             self._start(self._command(step, batch))
         self._start_side_effects()
 
-        # The entry is needed for a new intent, and for a position that cannot be determined after the next step.
-        is_covered = (
-            not run.has_unwritten_intent
-            and announced
-            and self._written.promotion_position == self.recovery.promotion_position
-        )
-        return self._actions(write=not is_covered)
+        # A step waits for the entry with its intent, and for one with a position that cannot be determined after it.
+        has_position = self._written.promotion_position == self.recovery.promotion_position
+        covered = [step for step in announced if has_position and run.is_written(step)]
+        if covered and not run.has_unwritten_intent and not run.is_done(StepKind.PUBLISH):
+            return Actions(commands=self._take_started())  # An entry would compete with the promotion for the CPU.
+        return self._actions(covered)
 
-    def _actions(self, *, write: bool = True) -> Actions:
+    def _actions(self, covered: Iterable[Step] = ()) -> Actions:
+        commands, self._written = self._take_started(), self.recovery
+        reading = (command.step for command in commands if command.step.kind in (StepKind.PUBLISH, StepKind.VERIFY))
+        early = frozenset(step.number for step in (*covered, *reading))
+        return Actions(self.run.take_unwritten(), commands, early, close=not self._running)
+
+    def _take_started(self) -> tuple[Command, ...]:
         commands, self._started = tuple(self._started), []
-        if not write:
-            return Actions(commands=commands)
-        self._written = self.recovery
-        together = bool(commands) and all(
-            command.step.kind in (StepKind.PUBLISH, StepKind.VERIFY) for command in commands
-        )
-        return Actions(self.run.take_unwritten(), commands, together, close=not self._running)
+        return commands
 
     def _intent(self, step: Step) -> Step:
         hold = step.hold or HOLDS.get(step.kind)
@@ -435,7 +447,14 @@ class RecoveryMachine:
                     step, recovery, server, urgent=urgent, by_agent=by_agent, kills=batch.kills, hooks=calls
                 )
             case StepKind.RESCUE:
-                return RescueCommand(step, recovery, server, primary=run.old_primary, timeout=run.policy.rescue_timeout)
+                return RescueCommand(
+                    step,
+                    recovery,
+                    server,
+                    primary=run.old_primary,
+                    timeout=run.policy.rescue_timeout,
+                    lasting=batch.lasting,
+                )
             case StepKind.FREEZE:
                 assert server is not None
                 current = is_current(server, run.snapshot.instances.get(recovery.failed), run.now)
@@ -603,6 +622,9 @@ def _discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:
 def _ended(step: Step, result: StepResult, now: datetime) -> Step:
     assert result.state.ended
     nothing_sent = result.dead or isinstance(result, GuardResult)
+    if result.operations is not None:
+        dialect = step.dialect if result.reading is None else dialect_of(result.reading)
+        step = replace(step, operations=result.operations, dialect=dialect)
     if isinstance(result, RescueResult) and not (result.offer and result.offer.gtid_set):
         step = replace(step, operations=(), undo=())
     return replace(

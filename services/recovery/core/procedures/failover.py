@@ -158,7 +158,12 @@ def _fence_and_freeze(run: Run, setbacks: Setbacks) -> Procedure[None]:
         steps.insert(0, replace(fence_step(primary), hold=hold))
         # A primary that hangs may continue, which is better than no primary.
         kills = run.has_agent and not situation.primary_has_ended and bool(_plan_ignoring_loss(run, setbacks).chosen)
-    yield Together(steps, kills=kills)
+    yield Together(steps, kills=kills, can_do_without=lambda: _can_promote(run, setbacks))
+
+
+def _can_promote(run: Run, setbacks: Setbacks) -> bool:
+    """Return whether policy allows a promotion with what is known now."""
+    return plan_promotion(_situation(run, setbacks)).chosen is not None
 
 
 def _plan_ignoring_loss(run: Run, setbacks: Setbacks) -> Plan:
@@ -181,7 +186,8 @@ def _rescue(run: Run, setbacks: Setbacks) -> Procedure[None]:
             if not drained.done:
                 _note_undrained(run, setbacks, replica.key, drained)
                 continue
-        yield from execute(rescue_step(run.server(replica.key), failed))
+        # Its end at a timeout helps applications only if the failover may then go on with a loss.
+        yield from execute(rescue_step(run.server(replica.key), failed), lasting=not _can_promote(run, setbacks))
         yield from _end_rescues(run, setbacks)
         if run.server(replica.key).reading.last_check_valid:
             return
@@ -256,7 +262,7 @@ def _promote(run: Run, setbacks: Setbacks) -> Procedure[StepResult | None]:
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
         drained = yield from execute(
             drain_step(first),
-            then=fetch or (promote if is_quick else None),
+            then=[fetch] if fetch else [promote] if is_quick else [],
             longest=_time_left(run, run.recovery.candidates),
         )
         if not drained.done:

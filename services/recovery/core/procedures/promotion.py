@@ -200,14 +200,18 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[None]
     """
     successor, old_primary = run.successor.key, run.recovery.failed
 
+    # Without GTID the old primary is last: its replicas must reach its final position, so its log must not grow.
+    last = [old_primary] if run.recovery.promotion_position is not None and old_primary in _followers(run) else []
+    first = [key for key in _followers(run) if key not in last]
+
     if not run.is_done(StepKind.PUBLISH):
-        published = yield from execute(Step(0, StepKind.PUBLISH, successor))
+        # Under strict durability, no commit completes before a replica is re-pointed.
+        repoints = [_repoint_step(run, key) for key in first if not _needs_relay_log(run, key)]
+        published = yield from execute(Step(0, StepKind.PUBLISH, successor), then=repoints)
         if isinstance(published, PublishResult):
             run.update(epoch=published.epoch)
 
-    # Without GTID the old primary is last: its replicas must reach its final position, so its log must not grow.
-    last = [old_primary] if run.recovery.promotion_position is not None and old_primary in _followers(run) else []
-    yield from _repoint(run, [key for key in _followers(run) if key not in last])
+    yield from _repoint(run, first)
     yield from _repoint(run, last)
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))

@@ -116,4 +116,4 @@ def _why_data_differs(server: Instance, primary: Instance, situation: Situation)
 
 
 def attach_step(server: Instance, primary: InstanceKey) -> Step:
-    return step_on(server, StepKind.ATTACH, sequences.attach_shown(server, primary), source=primary)
+    return step_on(server, StepKind.ATTACH, sequences.attach(server, primary), source=primary)

@@ -17,7 +17,7 @@ from typing import Final
 
 from services.recovery.core.candidates.choice import PREFERRED, choose_source, near, ranked
 from services.recovery.core.candidates.eligibility import why_banned, why_no_source
-from services.recovery.core.candidates.outcome import why_diverged
+from services.recovery.core.change.relocation import why_orphan_cannot_move
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -28,7 +28,7 @@ from services.recovery.core.model.plan import (
     Refusal,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.positions import Held, executed, held, missing, received, received_position, union
+from services.recovery.core.positions import executed, held, missing, received, received_position
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.recovery.core.procedures.steps import repoint_step
@@ -36,7 +36,7 @@ from services.recovery.core.replicate_from import has_filters, why_not_replicate
 from services.recovery.core.situation import Situation, instance_of, silence, unreadable
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor, GroupMemberRole, GroupMemberState
+from services.shared.topology.server import GroupMemberRole, GroupMemberState
 
 _ATTEMPTS: Final = {StepState.FAILED: 2, StepState.UNKNOWN: 4}
 """Re-points with this result after which a replica is lost. An unknown result may only mean a change of the leader."""
@@ -124,7 +124,7 @@ class Moves:
         """Assign a source to every remaining replica that can use it; return whether this completed the moves."""
         moved = False
         for replica in tuple(self.left):
-            why = _why_not_below(replica, target, situation)
+            why = why_orphan_cannot_move(situation, replica, target)
             if why:
                 self.why_not[replica.key] = why
                 continue
@@ -132,38 +132,6 @@ class Moves:
             self.left.remove(replica)
             moved = True
         return moved and not self.left
-
-
-def instance_like(replica: Instance, source: InstanceKey) -> Instance:
-    """Return a placeholder for a source of which only the replica's channel is known."""
-    return Instance(source, flavor=replica.flavor)
-
-
-def _why_not_below(replica: Instance, target: Instance, situation: Situation) -> str:
-    objection = why_not_replicate_from(replica, target, situation.policy)
-    if objection:
-        return f"cannot replicate from {target.key}: {objection}"
-    channel = next((channel for channel in replica.channels if channel.source == situation.failed), None)
-    if channel is None or not channel.gtid_positioning or replica.flavor is not target.flavor:
-        return f"cannot be pointed at {target.key} without GTID: its positions are not valid there"
-    theirs = _will_have(target, situation)
-    mine = held(replica, instance_like(replica, situation.failed), (), (theirs.everything, executed(situation.primary)))
-    return why_diverged(mine, theirs, target)
-
-
-def _will_have(target: Instance, situation: Situation) -> Held:
-    """Return the transactions that a healthy server has, or will have after it received those of its own source.
-
-    A MariaDB replica is refused by a source that lacks its position, so there only present transactions count.
-    """
-    source = target.sources[0] if target.sources else target.key
-    everything = received(target, source)
-    for above in (instance_of(situation.snapshot, source) for source in target.sources):
-        upstream = executed(above)
-        if everything is not None and target.flavor is Flavor.MYSQL and type(upstream) is type(everything):
-            assert upstream is not None
-            everything = union(everything, upstream)
-    return Held(everything, None)
 
 
 def plan_moves(
@@ -319,7 +287,7 @@ def _why_behind(sibling: Instance, failed: Instance) -> tuple[Refusal, str] | No
     source = failed.sources[0]
     theirs, mine = executed(failed), received(sibling, source)
     if theirs is not None and mine is not None and type(theirs) is type(mine) and (theirs or mine):
-        errant = held(failed, instance_like(failed, source), ()).errant
+        errant = held(failed, Instance(source, flavor=failed.flavor), ()).errant
         lacks = missing(missing(theirs, errant) if errant is not None else theirs, mine)
         return (Refusal.CANNOT_CATCH_UP, f"it lacks {lacks}, which {failed.key} had") if lacks else None
     ahead, behind = received_position(failed, source), received_position(sibling, source)

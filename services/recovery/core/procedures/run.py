@@ -6,7 +6,7 @@ as done, and repeating any other step is harmless.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
@@ -30,8 +30,10 @@ class Together:
     """Steps that run in parallel. The procedure gets their results in the same order, when all have ended.
 
     Attributes:
-        then: The step that is expected next. Its intent shares the journal entry, which saves a commit while no server
-            is writable; it is skipped unless the procedure yields it next.
+        then: The steps that are expected next. Their intents share the journal entry, which saves a commit while
+            applications wait; they are skipped unless the procedure yields them next.
+        lasting: RESCUE: it continues for as long as it makes progress.
+        can_do_without: FREEZE: returns whether the procedure can go on without the servers that have failed meanwhile.
         target: CATCH_UP and DRAIN: the GTID set to wait for; empty: what was received when the candidate was chosen.
         keeps_up: CATCH_UP: the source is writable, and the replica must keep up with it.
         longest: Longest wait for an applier that makes progress; None = no limit.
@@ -41,7 +43,9 @@ class Together:
     """
 
     steps: Sequence[Step]
-    then: Step | None = None
+    then: Sequence[Step] = ()
+    lasting: bool = False
+    can_do_without: Callable[[], bool] | None = None
     target: str = ""
     keeps_up: bool = False
     longest: timedelta | None = None
@@ -82,7 +86,7 @@ class Run:
         rescue: See `Situation`.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
-        announced: The intent that was written for `Together.then`.
+        announced: The intents that were written for `Together.then`.
     """
 
     def __init__(
@@ -106,7 +110,7 @@ class Run:
         self.rescue: RescueResult | None = None
         self.plan: Plan | None = None
         self.abort: Abort | None = None
-        self.announced: Step | None = None
+        self.announced: Sequence[Step] = ()
         self._former_primaries = former_primaries
         self._made_writable: set[InstanceKey] = set()
         self._ended: set[InstanceKey] = set()
@@ -234,18 +238,23 @@ class Run:
     def has_unwritten_intent(self) -> bool:
         return any(step.state is StepState.RUNNING for step in self._unwritten.values())
 
-    def take_announced(self, steps: Sequence[Step]) -> Step | None:
-        """Return the announced intent if it is that of the next step, with enough of its hold left; else skip it."""
-        announced, self.announced = self.announced, None
-        if announced is None:
-            return None
-        if [(step.kind, step.instance) for step in steps] != [(announced.kind, announced.instance)]:
-            self.record(replace(announced, state=StepState.SKIPPED, outcome="the step before it was not completed"))
-            return None
-        assert announced.start_time is not None
-        assert announced.hold is not None
-        is_recent = self.now - announced.start_time <= announced.hold / 2
-        return announced if is_recent else self.record(replace(announced, start_time=self.now))
+    def is_written(self, step: Step) -> bool:
+        return step.number not in self._unwritten
+
+    def take_announced(self, steps: Sequence[Step]) -> list[Step]:
+        """Return the announced intents if they are those of the next steps, with enough hold left; else skip them."""
+        announced, self.announced = self.announced, ()
+        if [(step.kind, step.instance) for step in steps] == [(step.kind, step.instance) for step in announced]:
+            return [self._with_hold_left(step) for step in announced]
+        for step in announced:
+            self.record(replace(step, state=StepState.SKIPPED, outcome="the step before it was not completed"))
+        return []
+
+    def _with_hold_left(self, intent: Step) -> Step:
+        assert intent.start_time is not None
+        assert intent.hold is not None
+        is_recent = self.now - intent.start_time <= intent.hold / 2
+        return intent if is_recent else self.record(replace(intent, start_time=self.now))
 
     def is_done(self, kind: StepKind, instance: InstanceKey | None = None) -> bool:
         step = self.recovery.last_step(kind, instance)

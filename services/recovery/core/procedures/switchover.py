@@ -78,7 +78,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
 
         # 3. Block writes, if the target still keeps up. Only the first attempt saw the original state of the primary.
         block, earlier = block_step(primary), run.recovery.last_step(StepKind.BLOCK)
-        blocked = yield from execute(replace(block, undo=earlier.undo) if earlier else block, then=catch_up)
+        blocked = yield from execute(replace(block, undo=earlier.undo) if earlier else block, then=[catch_up])
         if blocked.state is StepState.SKIPPED:
             raise Abort(f"nothing was blocked: {blocked.outcome}")
         if not isinstance(blocked, BlockResult):

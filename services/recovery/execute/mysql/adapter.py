@@ -28,6 +28,7 @@ _SIDE_BUDGET: Final = timedelta(milliseconds=200)
 class MysqlSession(SqlSession):
     """A session on a MySQL or MariaDB server."""
 
+    statements_of = queries.statements_of
     with_account = queries.with_account
     read_server = queries.read_server
     read_settings = queries.read_settings

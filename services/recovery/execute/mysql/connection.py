@@ -9,14 +9,15 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from itertools import product
 from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.operations import EnableEvent, Operation, PersistOptions, SetSemiSync, StartReplica
 from services.recovery.execute.accounts import Credentials
-from services.recovery.execute.session import READ_TIMEOUT, LockAttempt, Session
+from services.recovery.execute.session import READ_TIMEOUT, Ahead, LockAttempt, Session
 from services.recovery.execute.waiting import RetryPolicy
-from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
+from services.shared.mysql.connect import Answer, ConnectionSettings, MysqlConnection, rows_of
 from services.shared.mysql.dialect import MASK, Dialect, Statement
 from services.shared.mysql.errors import ConnectionLost, InvalidResponse, MysqlError, ServerTimeout, StatementFailed
 from services.shared.mysql.read_only import read_only_of
@@ -66,6 +67,8 @@ class SqlSession(Session):
         self.credentials = credentials or Credentials()
         self._settings = replace(settings, program_name=program_name(token))
         self._connection = MysqlConnection(key, self._settings)
+        self._answers: dict[str, Answer] = {}
+        """Those to readings in advance, by statement."""
 
     def _open(self, within: timedelta) -> tuple[int, Dialect]:
         own = self._settings
@@ -100,62 +103,121 @@ class SqlSession(Session):
 
     def query(self, *statements: str, within: timedelta = READ_TIMEOUT) -> list[Sequence[Row]]:
         """Run reading statements in one round trip; return the rows of each. See `_reading`."""
+        if all(statement in self._answers for statement in statements):
+            return rows_of([self._answers.pop(statement) for statement in statements])
+        return self._reading(lambda timeout: rows_of(self._round_trip(statements, timeout)), within)
 
-        def read(timeout: timedelta) -> list[Sequence[Row]]:
-            self._connection.set_read_timeout(timeout)
-            return self._connection.query_each(*statements)
+    def read_ahead(self, *readings: Ahead) -> None:
+        def read(timeout: timedelta) -> None:
+            statements = self._statements_of(readings)
+            answers = self._round_trip(statements, timeout)
+            if not self.is_open:
+                rows_of(answers[-1:])
+            self._answers = dict(zip(statements, answers, strict=True))
 
-        return self._reading(read, within)
+        self._reading(read)
+
+    def discard_answers(self) -> None:
+        self._answers = {}
+
+    def _round_trip(self, statements: Sequence[str], timeout: timedelta, ahead: Sequence[str] = ()) -> list[Answer]:
+        """Return the answers to statements, and keep those to the readings behind them if they are complete."""
+        self.discard_answers()
+        self._connection.set_read_timeout(timeout)
+        answers = self._connection.answer_each(*statements, *ahead)
+        if self.is_open:
+            self._answers = dict(zip(ahead, answers[len(statements) :], strict=True))
+        return answers[: len(statements)]
+
+    def _statements_of(self, readings: Sequence[Ahead]) -> list[str]:
+        return list(dict.fromkeys(statement for reading in readings for statement in self.statements_of(reading)))
+
+    @abstractmethod
+    def statements_of(self, reading: Ahead) -> Sequence[str]:
+        """Return the statements that a reading sends first."""
 
     def limit_lock_waits(self, timeout: timedelta) -> None:
         self.query(f"SET SESSION lock_wait_timeout = {timeout.total_seconds():.0f}")
 
     def _send(
-        self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta, password: str | None = None
+        self,
+        operation: Operation,
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        password: str | None = None,
+        then_read: Sequence[Ahead] = (),
     ) -> None:
-        for sql in operation.sql(self.dialect):
-            try:
-                self._change(Statement(sql, password if MASK in sql else None), guard, bound, within)
-            except StatementFailed as error:
-                if error.number != _UNKNOWN_VARIABLE or not isinstance(operation, SetSemiSync | PersistOptions):
-                    raise
-                # A new server that has loaded the older plugin has the older names.
-                older = sql.replace("_source", "_master").replace("_replica", "_slave")
-                self._change(Statement(older), guard, bound, within)
+        statements = [Statement(sql, password if MASK in sql else None) for sql in operation.sql(self.dialect)]
+        if isinstance(operation, SetSemiSync | PersistOptions):
+            self._set_variables(statements, guard, bound, within, then_read)
+            return
+        for number, statement in enumerate(statements, start=1):
+            rows_of(self._change([statement], guard, bound, within, then_read if number == len(statements) else ()))
+            self.running = ""
 
-    def _change(self, statement: Statement, guard: LeaseGuard, bound: timedelta, within: timedelta) -> None:
-        sql = statement.sql()
-        self._connection.set_read_timeout(within)
-        self._begin(str(statement), guard, bound)
-        try:
-            self._connection.query(sql)
-        except MysqlError as error:
-            error.problem = statement.hidden(error.problem)  # Syntax errors quote the statement.
-            raise
+    def _set_variables(
+        self,
+        statements: Sequence[Statement],
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        then_read: Sequence[Ahead],
+    ) -> None:
+        """Set variables in one round trip. The server executes the statements in order, also those after a refusal."""
+        if not statements:
+            return
+        answers = self._change(statements, guard, bound, within, then_read)
+        unknown = [
+            str(statement)
+            for statement, answer in zip(statements, answers, strict=False)
+            if isinstance(answer, StatementFailed) and answer.number == _UNKNOWN_VARIABLE
+        ]
+        if unknown and self.is_open:  # A new server that has loaded the older plugin has the older names.
+            rows_of([answer for answer in answers if getattr(answer, "number", 0) != _UNKNOWN_VARIABLE])
+            older = [Statement(sql.replace("_source", "_master").replace("_replica", "_slave")) for sql in unknown]
+            answers = self._change(older, guard, bound, within, then_read)
+        rows_of(answers if self.is_open else answers[-1:])
         self.running = ""
 
-    def _send_unlocked(self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta) -> bool:
+    def _change(
+        self,
+        statements: Sequence[Statement],
+        guard: LeaseGuard,
+        bound: timedelta,
+        within: timedelta,
+        then_read: Sequence[Ahead],
+        *,
+        unlocked: bool = False,
+    ) -> list[Answer]:
+        """Send changing statements under the lease, and return their answers; `unlocked`: also those of the lock."""
+        sql, ahead = [statement.sql() for statement in statements], self._statements_of(then_read)
+        self._begin("; ".join(map(str, statements)), guard, bound)
+        if unlocked:
+            sql, self._taken = [_GIVE_BACK, *sql, _TAKE], False
+        answers = self._round_trip(sql, within, ahead)
+        for answer, statement in product(answers, statements):
+            if isinstance(answer, MysqlError):
+                answer.problem = statement.hidden(answer.problem)  # Syntax errors quote the statement.
+        return answers
+
+    def _send_unlocked(
+        self, operation: Operation, guard: LeaseGuard, bound: timedelta, within: timedelta, then_read: Sequence[Ahead]
+    ) -> bool:
         if isinstance(operation, EnableEvent) and not operation.logged:
             log_off, _, log_on = operation.sql(self.dialect)
             self.query(log_off)
             try:
-                return self._send_unlocked(altered(operation, logged=True), guard, bound, within)
+                return self._send_unlocked(altered(operation, logged=True), guard, bound, within, ())
             finally:
                 if self.is_open:  # Later steps use the same session.
                     self.query(log_on)
         (plain,) = operation.sql(self.dialect)
         statement = self.with_account(operation) if isinstance(operation, StartReplica) else Statement(plain)
-        sql = statement.sql()
-        self._connection.set_read_timeout(within)
-        self._begin(str(statement), guard, bound)
-        self._taken = False
         try:
-            answers = self._connection.query_each(_GIVE_BACK, sql, _TAKE)
+            answers = rows_of(self._change([statement], guard, bound, within, then_read, unlocked=True))
         except ServerTimeout:
             return False
-        except MysqlError as error:
-            error.problem = statement.hidden(error.problem)
-            raise
         self.running, self._taken = "", answers[-1][0]["got"] == 1
         return True
 

@@ -25,9 +25,9 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.operations import StartReplica, Threads
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
-from services.recovery.execute.session import CLONE_PLUGIN, LOCK_WAIT_TIMEOUT, Applier, Client, CloneHistory
+from services.recovery.execute.session import CLONE_PLUGIN, LOCK_WAIT_TIMEOUT, Ahead, Applier, Client, CloneHistory
 from services.shared.mysql import commit_waits, privileges
-from services.shared.mysql.dialect import MASK, Statement, identifier, literal
+from services.shared.mysql.dialect import MASK, Dialect, Statement, identifier, literal
 from services.shared.mysql.dialect import account as quoted_account
 from services.shared.mysql.errors import InvalidResponse, MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -74,6 +74,39 @@ _MARIADB: Final = (
 )
 
 
+def statements_of(session: SqlSession, reading: Ahead) -> Sequence[str]:
+    dialect = session.dialect
+    match reading:
+        case Ahead.SERVER:
+            return _select_server(dialect)
+        case Ahead.SEMI_SYNC:
+            return _VARIABLES, _STATUS
+        case Ahead.REFUSING_VARIABLES:
+            return (_select_refusing(dialect),)
+        case Ahead.ROW_LOCKERS:
+            return (_ROW_LOCKERS,)
+        case Ahead.READ_LOCK:
+            return (_LOCK_PROBE.format(table=_NOT_TRANSACTIONAL) if dialect.mariadb else _LOCK_HOLDERS,)
+        case Ahead.TABLE_LOCKS:
+            return *statements_of(session, Ahead.READ_LOCK), _TABLES_IN_USE if dialect.mariadb else _TABLE_LOCKERS
+        case _ if dialect.mariadb:  # It needs none of the others.
+            return ()
+        case Ahead.SETTINGS:
+            return SELECT_CONNECTIONS, SELECT_APPLIERS, select_filters(dialect)
+        case Ahead.WAITING_APPLIERS:
+            return (_WAITING_APPLIERS if dialect.names_transactions else _COORDINATORS,)
+        case Ahead.STORED_ACCOUNT:
+            return (_STORED + literal(""),)
+        case Ahead.START_ACCOUNT:
+            return (_NOT_STORED,)
+
+
+def _select_server(dialect: Dialect) -> tuple[str, ...]:
+    variables = _MARIADB if dialect.mariadb else _MYSQL
+    variables += f", @@GLOBAL.{dialect.transaction_read_only_variable} AS tx_read_only"
+    return variables, dialect.show_replication_status, select_process(dialect)
+
+
 def read_server(session: SqlSession, known: Instance) -> Instance:
     """Read a server again; values that are not read here stay as known.
 
@@ -88,11 +121,8 @@ def read_server(session: SqlSession, known: Instance) -> Instance:
 
 
 def _read_server(session: SqlSession, known: Instance) -> Instance:
-    now, dialect = utc_now(), session.dialect
-    flavor, status = dialect.flavor, dialect.show_replication_status
-    variables = _MARIADB if dialect.mariadb else _MYSQL
-    variables += f", @@GLOBAL.{dialect.transaction_read_only_variable} AS tx_read_only"
-    facts, channels, process = session.query(variables, status, select_process(dialect))
+    now, flavor = utc_now(), session.dialect.flavor
+    facts, channels, process = session.query(*_select_server(session.dialect))
     row: Row = facts[0]
     read_only, super_read_only = read_only_of(row)
     state = replace(
@@ -130,9 +160,7 @@ def read_settings(session: SqlSession, instance: Instance) -> Instance:
     if session.dialect.mariadb or not instance.channels:
         return instance  # Its replication status has them.
     try:
-        connections, appliers, filters = session.query(
-            SELECT_CONNECTIONS, SELECT_APPLIERS, select_filters(session.dialect)
-        )
+        connections, appliers, filters = session.query(*statements_of(session, Ahead.SETTINGS))
     except (PrivilegeMissing, StatementFailed):
         return instance
     return replace(instance, channels=with_mysql_settings(instance.channels, connections, appliers, filters))
@@ -442,6 +470,7 @@ _LOCK_PROBE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {tab
 """MariaDB does not show which session holds a lock. This fails under `FLUSH TABLES WITH READ LOCK`, under a lock on
 the table and, if the table is not transactional, under `BACKUP STAGE BLOCK_COMMIT`."""
 _NOT_TRANSACTIONAL: Final = "mysql.help_topic"
+_TABLES_IN_USE: Final = "SHOW OPEN TABLES WHERE In_use > 0"
 _MOST_TABLES: Final = 100
 """A dump locks all tables of a database, so a part of those in use shows it."""
 _EVENTS: Final = (
@@ -539,17 +568,24 @@ def wrote_since_start(session: SqlSession) -> bool | None:
 
 def refusing_variables(session: SqlSession) -> list[str]:
     """Return the variables that are on and refuse the writes of applications."""
-    names = ["read_only", session.dialect.transaction_read_only_variable, "innodb_read_only"]
-    names += [] if session.dialect.mariadb else ["offline_mode"]
-    row = session.query(f"SELECT {', '.join(f'@@GLOBAL.{name} AS {name}' for name in names)}")[0][0]
-    return [name for name in names if str(row[name]) not in ("0", "OFF")]
+    row = session.query(_select_refusing(session.dialect))[0][0]
+    return [name for name in _refusing_names(session.dialect) if str(row[name]) not in ("0", "OFF")]
+
+
+def _refusing_names(dialect: Dialect) -> list[str]:
+    names = ["read_only", dialect.transaction_read_only_variable, "innodb_read_only"]
+    return names if dialect.mariadb else [*names, "offline_mode"]
+
+
+def _select_refusing(dialect: Dialect) -> str:
+    return f"SELECT {', '.join(f'@@GLOBAL.{name} AS {name}' for name in _refusing_names(dialect))}"
 
 
 def is_locked(session: SqlSession, *, tables: bool = False) -> bool:
     if not session.dialect.mariadb:
         return bool(lock_holders(session, tables=tables))
     probed = [_NOT_TRANSACTIONAL]
-    for row in session.query("SHOW OPEN TABLES WHERE In_use > 0")[0] if tables else ():
+    for row in session.query(_TABLES_IN_USE)[0] if tables else ():
         with suppress(ValueError):
             probed.append(f"{identifier(str(row['Database']))}.{identifier(str(row['Table']))}")
     try:
@@ -738,7 +774,7 @@ def is_applier_idle(session: SqlSession, channel: str) -> bool:
 
 
 def waiting_appliers(session: SqlSession) -> list[Applier]:
-    rows = session.query(_WAITING_APPLIERS if session.dialect.names_transactions else _COORDINATORS)[0]
+    rows = session.query(*statements_of(session, Ahead.WAITING_APPLIERS))[0]
     return [Applier(int(row["id"]), str(row["channel"]), bool(row.get("alone")), bool(row.get("busy"))) for row in rows]
 
 

@@ -1,0 +1,103 @@
+"""How long a failover takes on the virtual clock, which does not depend on the load of the machine."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import pytest
+
+from services.shared.topology.server import Flavor
+from tests.faults.plan import Agents
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.world import Link
+from tests.simulation.round_trips import outage_s, round_trips
+from tests.simulation.test_promises import STRICT, THREE, run
+from tests.support.sites import SemiSync
+
+pytestmark = pytest.mark.quick
+
+ALL: Final = tuple(Link)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "durability", "links", "budget"),
+    [
+        (Flavor.MYSQL, "semi-sync", ALL, 10),
+        (Flavor.MYSQL, "strict", ALL, 19),
+        (Flavor.MYSQL, "strict", [Link.SERVERS], 12),
+        (Flavor.MYSQL, "strict", [Link.NODES], 1),
+        (Flavor.MYSQL, "strict", [Link.RAFT], 3),
+        (Flavor.MARIADB, "strict", ALL, 22),
+    ],
+)
+def test_round_trips_stay_within_their_budget(flavor: Flavor, durability: str, links: list[Link], budget: int) -> None:
+    assert round_trips(flavor, durability, links) <= budget
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_primary_behind_a_forwarder_is_replaced_without_the_failure_timeout(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        primary = fleet.clusters[0].members[0]
+        primary.is_behind_forwarder = True
+        primary.kill()
+        assert await outage_s(fleet) < 0.5
+
+    run(script, THREE, flavor=flavor)
+
+
+async def _kill_primary_and_hang_replica(fleet: Fleet) -> asyncio.Task[float]:
+    """Let a replica hang after it was read and before it is frozen; return the task that measures the outage."""
+    primary, _, replica = fleet.clusters[0].members
+    fleet.world.added_delays_s = {Link.RAFT: 0.02}
+    primary.kill()
+    outage = asyncio.create_task(outage_s(fleet))
+    await asyncio.sleep(0.03)
+    replica.hung = True
+    return outage
+
+
+def test_replica_that_hangs_as_the_primary_dies_is_waited_for_until_its_probe_fails() -> None:
+    async def script(fleet: Fleet) -> None:
+        assert await (await _kill_primary_and_hang_replica(fleet)) < 3
+
+    run(script, THREE, semi_sync=SemiSync.DEFAULT_TIMEOUT)
+
+
+def test_replica_that_hangs_is_waited_for_if_the_failover_needs_it() -> None:
+    async def script(fleet: Fleet) -> None:
+        outage = await _kill_primary_and_hang_replica(fleet)
+        await asyncio.sleep(4)
+        fleet.clusters[0].members[2].hung = False
+        fleet.world.changed()
+        assert await outage < 4.5
+
+    run(script, THREE, STRICT)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_vanished_strict_primary_is_replaced_soon_after_a_short_failure_timeout(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        members = fleet.clusters[0].members
+        for member in members:
+            member.variables.net_timeout_s = 4  # What a reconciliation sets on a stock server.
+        await asyncio.sleep(1)
+        with fleet.world.cut(members[0].host):
+            assert await outage_s(fleet) < 3
+
+    run(script, THREE, f"{STRICT} --failure-timeout 2s", flavor)
+
+
+@pytest.mark.parametrize(("policy", "is_complete"), [("--loss lossless", True), ("", False)])
+def test_rescue_outlasts_its_timeout_only_if_the_failover_depends_on_it(policy: str, *, is_complete: bool) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, application = fleet.clusters[0], fleet.application_in("dc1")
+        primary, replica = cluster.members
+        with fleet.world.cut((primary.host, replica.host)):
+            for _ in range(6):
+                await application.write(primary.key, transfer_s=25)
+            primary.kill()
+        await outage_s(fleet)
+        assert (primary.data.rows <= replica.data.rows) is is_complete
+
+    run(script, "p@dc1 -> r1@dc2", policy, agents=Agents.ALL)
